@@ -40,6 +40,8 @@ const PROTO_FILES: &[&str] = &[
     "pool",
     "snapshot",
     "host_storage",
+    "ceph",
+    "host_ceph",
     "migration",
     "drain",
     "guest_cluster",

@@ -6,6 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use berth_control::ports::{BmcAccess, CallError, CpuUse, Hosts, Readable};
 use berth_model::Uid;
+use berth_model::ceph::{CephOrder, CephReport};
 use berth_model::failover::{BmcReading, PowerAction, WitnessCall};
 use berth_model::host::Host;
 use berth_model::storage::{
@@ -48,6 +49,10 @@ impl Hosts for GrpcHosts {
 
     async fn call_backup_pool(&self, host: &Host, call: &BackupCall) -> Result<BackupAnswer, CallError> {
         self.storage.call_backup_pool(host, call).await.map_err(|status| to_call_error(&status))
+    }
+
+    async fn run_ceph_order(&self, host: &Host, order: &CephOrder) -> Result<CephReport, CallError> {
+        self.storage.run_ceph_order(host, order).await.map_err(|status| to_call_error(&status))
     }
 
     async fn list_disks(&self, host: &Host, search: &DiskSearch) -> Result<DiskListing, CallError> {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use berth_model::ceph::{CephOrder, CephReport};
 use berth_model::failover::WitnessCall;
 use berth_model::host::Host;
 use berth_model::storage::{
@@ -27,6 +28,8 @@ use crate::peers::PeerConnector;
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// For the others, which read a file for every disk in a pool or for every backup of a volume.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(300);
+/// A host that needs longer for its disks goes on, and reports them in its next answer.
+const CEPH_TIMEOUT: Duration = Duration::from_secs(300);
 /// Enough for a shared pool with 100,000 disks.
 const MAX_LISTING_BYTES: usize = 64 << 20;
 /// A reader of a job rather gets no progress than waits for it.
@@ -148,6 +151,13 @@ impl StorageHosts {
         let call = self.call_within(LISTING_TIMEOUT, host, |client| async move {
             client.max_decoding_message_size(MAX_LISTING_BYTES).call_backup_pool(request).await
         });
+        call.await?.try_into().map_err(|error| invalid_answer(&error))
+    }
+
+    pub(crate) async fn run_ceph_order(&self, host: &Host, order: &CephOrder) -> Result<CephReport, Status> {
+        let request = v1::HostCephOrder::from(order);
+        let call =
+            self.call_within(CEPH_TIMEOUT, host, |mut client| async move { client.run_ceph_order(request).await });
         call.await?.try_into().map_err(|error| invalid_answer(&error))
     }
 

@@ -44,4 +44,6 @@ pub enum Command {
     /// Run the keeper, which stops protected VMs when this host has lost both the leader and its pools
     Keeper,
     RunUpdate(berth_update::updater::RunUpdate),
+    /// Run the helper that sets up Ceph; systemd starts it when it is needed
+    Ceph,
 }

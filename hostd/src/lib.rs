@@ -10,6 +10,7 @@
 pub mod access;
 pub mod arguments;
 pub mod backend;
+pub mod ceph;
 pub mod clock;
 pub mod config;
 pub mod confinement;

@@ -45,6 +45,7 @@ fn main() -> ExitCode {
         Some(Command::Join(join)) => report(join.run(&arguments.config)),
         Some(Command::Keeper) => keep(&arguments),
         Some(Command::RunUpdate(update)) => report(update.run("berth-hostd.service")),
+        Some(Command::Ceph) => help_with_ceph(&arguments),
         None => {
             berth_hostsys::memory::configure_allocator();
             serve(&arguments)
@@ -79,6 +80,15 @@ fn report(outcome: anyhow::Result<String>) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+#[expect(clippy::print_stderr, reason = "there may be no log")]
+fn help_with_ceph(arguments: &Arguments) -> ExitCode {
+    let logging = berth_telemetry::init_logging(arguments.log_format, &arguments.log);
+    if let Err(error) = logging.map_err(anyhow::Error::msg).and_then(|()| berth_hostd::ceph::serve()) {
+        eprintln!("berth-hostd: {error:#}");
+    }
+    ExitCode::FAILURE
 }
 
 #[expect(clippy::print_stderr, reason = "there is no log yet")]

@@ -26,6 +26,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::backend::HostBackend;
+use crate::ceph::booking::Booking;
 use crate::clock::now;
 use crate::config::Config;
 use crate::confinement::{Confinement, qemu_confined_condition};
@@ -280,14 +281,15 @@ async fn report_facts(
             tracing::info!(condition = condition.kind, status = %condition.status, "{}", condition.message);
         }
     }
-    metrics.record_thread_counts(&facts.inventory);
+    let mut ceph = load_ceph_booking(&config).await;
+    metrics.record_thread_counts(&ceph.subtract_from(&facts.inventory));
     handle.send(Input::Conditions(facts.conditions.clone())).await;
     facts.inventory.pool = query_pool(&backend).await;
     let mut versions_task = tokio::spawn(query_versions(Arc::clone(&backend)));
     let versions = match timeout(VERSION_QUERY_TIMEOUT, &mut versions_task).await {
         Ok(versions) => versions,
         Err(_) => {
-            handle.send(Input::Inventory(Box::new(facts.inventory.clone()))).await;
+            handle.send(Input::Inventory(Box::new(ceph.subtract_from(&facts.inventory)))).await;
             versions_task.await
         }
     };
@@ -299,7 +301,7 @@ async fn report_facts(
     facts.conditions.push(supported);
     facts.inventory.versions.splice(0..0, versions);
     let accelerator = facts.inventory.accelerator.accelerator;
-    handle.send(Input::Inventory(Box::new(facts.inventory.clone()))).await;
+    handle.send(Input::Inventory(Box::new(ceph.subtract_from(&facts.inventory)))).await;
     // libvirt takes seconds to probe a new QEMU. Do it now, so that the first VM does not have to wait.
     let capabilities = query_capabilities(Arc::clone(&backend), accelerator).await;
     let since = now().wall;
@@ -309,15 +311,24 @@ async fn report_facts(
     handle.send(Input::Conditions(facts.conditions)).await;
     facts.inventory.guests = capabilities.guest_support;
     facts.inventory.machines = capabilities.machines.clone();
-    handle.send(Input::Inventory(Box::new(facts.inventory.clone()))).await;
+    handle.send(Input::Inventory(Box::new(ceph.subtract_from(&facts.inventory)))).await;
     loop {
-        tokio::time::sleep(POOL_CHECK_INTERVAL).await;
-        let now = query_pool(&backend).await;
-        if now != facts.inventory.pool {
-            facts.inventory.pool = now;
-            handle.send(Input::Inventory(Box::new(facts.inventory.clone()))).await;
+        tokio::select! {
+            () = tokio::time::sleep(POOL_CHECK_INTERVAL) => {}
+            () = backend.storage().ceph_booking_changed.notified() => {}
+        }
+        let (pool, booking) = (query_pool(&backend).await, load_ceph_booking(&config).await);
+        if pool != facts.inventory.pool || booking != ceph {
+            (facts.inventory.pool, ceph) = (pool, booking);
+            metrics.record_thread_counts(&ceph.subtract_from(&facts.inventory));
+            handle.send(Input::Inventory(Box::new(ceph.subtract_from(&facts.inventory)))).await;
         }
     }
+}
+
+async fn load_ceph_booking(config: &Config) -> Booking {
+    let data_dir = config.data_dir.clone();
+    spawn_blocking(move || Booking::load(&data_dir)).await.unwrap_or_default()
 }
 
 /// Total and free space for disks; zero if it cannot be read, so that the host gets no new volumes.

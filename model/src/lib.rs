@@ -8,6 +8,7 @@
 
 pub mod access;
 pub mod actor;
+pub mod ceph;
 pub mod condition;
 pub mod credential;
 pub mod epoch;

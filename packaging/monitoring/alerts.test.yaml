@@ -536,6 +536,37 @@ tests:
               runbook: docs/runbooks/BerthVmsOnOldQemu.md
   - interval: 1m
     input_series:
+      - { series: 'berth_ceph_health{instance="c1:7442",pool="ceph"}', values: '1x10 2x10 3x10' }
+      - { series: 'berth_ceph_daemons_down{instance="c1:7442",node="h1"}', values: '0x30' }
+      - { series: 'berth_ceph_daemons_down{instance="c1:7442",node="h2"}', values: '1x30' }
+      - { series: 'berth_ceph_used_bytes{instance="c1:7442",pool="ceph"}', values: '80x30' }
+      - { series: 'berth_ceph_capacity_bytes{instance="c1:7442",pool="ceph"}', values: '100x30' }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: BerthCephFails, exp_alerts: [] }
+      - { eval_time: 28m, alertname: BerthCephDaemonDown, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: BerthCephFails
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: 'Ceph reports an error, or does not answer'
+              runbook: docs/runbooks/BerthCephFails.md
+      - eval_time: 20m
+        alertname: BerthCephDaemonDown
+        exp_alerts:
+          - exp_labels: { node: h2, severity: warning }
+            exp_annotations:
+              summary: 'A monitor or a disk of Ceph on host h2 does not work'
+              runbook: docs/runbooks/BerthCephDaemonDown.md
+      - eval_time: 20m
+        alertname: BerthCephNearlyFull
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 'The disks of Ceph are more than 75 % full'
+              runbook: docs/runbooks/BerthCephNearlyFull.md
+  - interval: 1m
+    input_series:
       - { series: 'berth_backup_overdue_vms{instance="c1:7442",pool="vault",schedule="nightly"}', values: '2x70' }
       - { series: 'berth_backup_overdue_vms{instance="c1:7442",pool="vault",schedule="state"}', values: '0x70' }
       - { series: 'berth_backup_state_overdue{instance="c1:7442",pool="vault",schedule="state"}', values: '1x70' }

@@ -183,6 +183,32 @@ groups:
         annotations:
           summary: 'A change of guest cluster {{ $labels.namespace }}/{{ $labels.name }} has not ended within six hours'
           runbook: docs/runbooks/BerthGuestClusterWaits.md
+  - name: berth-ceph
+    rules:
+      - alert: BerthCephFails
+        expr: 'max(berth_ceph_health) >= 2'
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Ceph reports an error, or does not answer'
+          runbook: docs/runbooks/BerthCephFails.md
+      - alert: BerthCephDaemonDown
+        expr: 'max by (node) (berth_ceph_daemons_down) > 0 unless on () max(berth_ceph_health) == 3'
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A monitor or a disk of Ceph on host {{ $labels.node }} does not work'
+          runbook: docs/runbooks/BerthCephDaemonDown.md
+      - alert: BerthCephNearlyFull
+        expr: 'max(berth_ceph_used_bytes / berth_ceph_capacity_bytes) > 0.75'
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The disks of Ceph are more than 75 % full'
+          runbook: docs/runbooks/BerthCephNearlyFull.md
   - name: berth-failover
     rules:
       - alert: BerthHostFenced

@@ -43,6 +43,8 @@ pub(crate) enum HistoryVerb {
     MigrationSettings(SingletonArgs),
     /// Show the changes of the cluster's settings for failover and migrations, or with --revision those of failover
     HaSettings(SingletonArgs),
+    /// Show the changes of Ceph, or with --revision its earlier state
+    Ceph(SingletonArgs),
     /// Show who started and cancelled the drain of a host, or with --revision its earlier state
     Drain(HistoryArgs),
     /// Show the changes of the cluster's settings for updates, or with --revision their earlier state

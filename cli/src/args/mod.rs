@@ -5,6 +5,7 @@ pub(crate) mod account;
 pub(crate) mod backup;
 pub(crate) mod catalog;
 pub(crate) mod cd;
+pub(crate) mod ceph;
 pub(crate) mod clone;
 pub(crate) mod cluster;
 pub(crate) mod common;
@@ -276,6 +277,9 @@ pub(crate) enum Command {
     /// Manage failover, which starts the protected VMs of a dead host elsewhere
     #[command(subcommand)]
     Ha(failover::Verb),
+    /// Set up Ceph on the hosts, for disks that are stored on three of them
+    #[command(subcommand)]
+    Ceph(ceph::CephVerb),
     /// Manage disruption budgets, which limit how many VMs of a group move at once
     #[command(subcommand)]
     Budget(drain::BudgetVerb),

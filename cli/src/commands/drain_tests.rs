@@ -39,6 +39,7 @@ fn wire_drain(state: v1::DrainState) -> v1::Drain {
         remaining: if state == Done { Vec::new() } else { vec![stuck] },
         evacuated: 1,
         partial: false,
+        waits_for: String::new(),
     }
 }
 

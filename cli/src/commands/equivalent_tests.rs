@@ -202,6 +202,13 @@ async fn forms_of_hosts_do_what_their_requests_do() {
             add_groups: texts(["prod"]), remove_groups: texts(["test"]), set_taints: [taint],
             remove_taints: [message!(TaintKey { key: "old" })], cpu_overcommit_percent: 405, memory_overcommit_percent: 150,
         };
+        "InitCeph" InitCephRequest {
+            hosts: ["h1", "h2", "h3"].map(String::from),
+            spec: v1::CephSpec { pool: "fast".into(), failure_domain: "rack".into(), network: "10.0.1.0/24".into(), disk_memory_bytes: Some(1 << 31) }
+        };
+        "AddCephMonitor" AddCephMonitorRequest { host: "h1" };
+        "AddCephDisk" AddCephDiskRequest { host: "h1", device: "/dev/sdb", erase: "/dev/sdb" };
+        "RemoveCephDisk" RemoveCephDiskRequest { host: "h1", disk: "osd.3" };
         "StartDrain" StartDrainRequest { host: "h1", deadline_ms: 1_800_000 };
         "CancelDrain" CancelDrainRequest { host: "h1" };
         "SteerRollout" SteerRolloutRequest { action: v1::RolloutAction::Resume, skip: texts(["h1"]), now: true };

@@ -193,6 +193,10 @@ pub(super) async fn show_at_revision(
             let drain = berth_view::DrainView::from(drain);
             session.print(&drain, |style| render::drain::details(&drain, style).trim_start().to_owned())?;
         }
+        Object::Ceph(ceph) => {
+            let ceph = berth_view::ceph::CephView::from(ceph);
+            session.print(&ceph, |style| render::ceph::status(&ceph, style))?;
+        }
         Object::DisruptionBudget(budget) => {
             let budget = berth_view::BudgetView::from(budget);
             session.print(&budget, |style| render::drain::budget(&budget, style))?;

@@ -7,6 +7,7 @@ mod authority;
 mod backup;
 mod budget;
 mod capacity;
+mod ceph;
 mod cluster;
 mod completion;
 mod confirm;
@@ -238,6 +239,7 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
         Command::Migration(verb) => Box::pin(migration::run(Session::open(global, printer)?, verb)).await,
         Command::Ha(verb) => Box::pin(failover::run(Session::open(global, printer)?, verb)).await,
         Command::Kube(verb) => Box::pin(kube::run(Session::open(global, printer)?, verb)).await,
+        Command::Ceph(verb) => Box::pin(ceph::run(Session::open(global, printer)?, verb)).await,
         Command::Budget(verb) => Box::pin(budget::run(Session::open(global, printer)?, verb)).await,
         Command::Update(verb) => Box::pin(update::run(Session::open(global, printer)?, verb)).await,
         Command::History(verb) => {
@@ -319,6 +321,9 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                 }
                 HistoryVerb::RolloutMachine(args) => {
                     history::list_object_changes(session, v1::ObjectKind::RolloutMachine, args).await
+                }
+                HistoryVerb::Ceph(args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Ceph, args.with_name("ceph")).await
                 }
                 HistoryVerb::Drain(args) => history::list_object_changes(session, v1::ObjectKind::Drain, args).await,
                 HistoryVerb::Budget(args) => {

@@ -105,6 +105,15 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "berth budget",
         &["berth budget create web -l app=web --max-unavailable 1", "berth budget update web --min-available 75%"],
     ),
+    (
+        "berth ceph",
+        &[
+            "berth ceph init h1 h2 h3",
+            "berth ceph add-disk h1 /dev/sdb",
+            "berth ceph add-disk h2 /dev/sdb --erase /dev/sdb",
+            "berth ceph status",
+        ],
+    ),
     ("berth proposals", &["berth proposals", "berth proposals --execute"]),
     ("berth host usage", &["berth host usage h1 --last 1d", "berth host usage h1 --last 7d --step 1h -o csv"]),
     ("berth history", &["berth history vm web-1", "berth history vm web-1 --revision 120"]),

@@ -11,7 +11,7 @@ const PROGRAM: &[Group] = &[
     ("Virtual machines", &["vm", "instancetype", "preference", "secret"]),
     ("Guest clusters", &["kube"]),
     ("Manifests", &["apply", "delete", "edit"]),
-    ("Storage", &["image", "volume", "snapshot", "backup", "pool", "storageclass", "job"]),
+    ("Storage", &["image", "volume", "snapshot", "backup", "pool", "storageclass", "ceph", "job"]),
     ("Networks", &["network", "lb", "address"]),
     ("Hosts and controllers", &["host", "cluster", "update", "capacity", "top", "preflight"]),
     ("Moving VMs", &["migration", "ha", "budget", "proposals"]),

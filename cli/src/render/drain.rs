@@ -73,7 +73,8 @@ pub(crate) fn progress(drain: &DrainView, is_redrawn: bool) -> Vec<String> {
     let counts = format!("{}: {} evacuated, {} left", drain.metadata.name, drain.status.evacuated, remaining.len());
     let active = remaining.iter().filter(|vm| vm.evacuation.is_some());
     let blocked = remaining.iter().filter(|vm| vm.evacuation.is_none() && !vm.waits_for.is_empty());
-    let lines = std::iter::once(counts).chain(active.chain(blocked).map(vm_line));
+    let wait = Some(single_line(&drain.status.waits_for)).filter(|reason| !reason.is_empty());
+    let lines = std::iter::once(counts).chain(wait).chain(active.chain(blocked).map(vm_line));
     if is_redrawn { vec![lines.take(2).collect::<Vec<_>>().join("; ")] } else { lines.collect() }
 }
 
@@ -99,12 +100,13 @@ pub(crate) fn summary(DrainView { metadata, spec, status, .. }: &DrainView) -> S
 /// The section of `berth host show`.
 pub(crate) fn details(DrainView { metadata, spec, status, .. }: &DrainView, style: Style) -> String {
     let scope = if spec.partial { "; only those that were evicted through the Kubernetes API" } else { "" };
-    let rows = [
+    let mut rows = vec![
         ("State", format!("{} since {}", status.state, time_with_age(status.state_since, style))),
         ("Started", time_with_age(metadata.created_at, style)),
         ("Deadline", spec.deadline.to_string()),
         ("VMs", format!("{} evacuated, {} left{scope}", status.evacuated, status.remaining.len())),
     ];
+    rows.extend((!status.waits_for.is_empty()).then(|| ("Obstacle", single_line(&status.waits_for))));
     let mut text = section("Drain", &rows);
     if !status.remaining.is_empty() {
         let mut table = Table::new(["VM", "STATE"]);

@@ -3,6 +3,7 @@
 pub(crate) mod account;
 pub(crate) mod backup;
 pub(crate) mod capacity;
+pub(crate) mod ceph;
 pub(crate) mod chart;
 pub(crate) mod cluster;
 pub(crate) mod csv;

@@ -171,6 +171,8 @@ impl From<Rejection> for Error {
                 .hint(format!("'berth migration show {migration}' shows it, 'berth migration cancel {migration}' ends it")),
             Rejection::MigrationRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2061", message)
                 .hint("'berth vm explain' shows whether and where it can move"),
+            Rejection::CephRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2150", message)
+                .hint("'berth ceph status' shows the hosts and disks of Ceph"),
             Rejection::FailoverRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2080", message)
                 .hint("'berth ha status' shows the settings and the hosts"),
             Rejection::GuestClusterRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2090", message)

@@ -3,6 +3,7 @@
 mod account;
 mod backup;
 mod catalog;
+mod ceph;
 mod draft;
 mod drain;
 mod dry_run;

@@ -5,6 +5,7 @@ use std::future::pending;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
+use berth_model::ceph::{CephOrder, CephReport};
 use berth_model::failover::{BmcReading, PowerAction, WitnessCall};
 use berth_model::host::Host;
 use berth_model::session::UserData;
@@ -138,6 +139,10 @@ impl Hosts for SilentHosts {
     }
 
     async fn call_backup_pool(&self, _: &Host, _: &BackupCall) -> Result<BackupAnswer, CallError> {
+        pending().await
+    }
+
+    async fn run_ceph_order(&self, _: &Host, _: &CephOrder) -> Result<CephReport, CallError> {
         pending().await
     }
 

@@ -14,6 +14,7 @@ mod agenda;
 mod backup_lists;
 mod backup_schedules;
 mod bmc_checks;
+mod ceph;
 mod directories;
 mod drains;
 mod duty;
@@ -62,6 +63,7 @@ pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLi
         AnyDuty::new(guards::Guards::default()),
         AnyDuty::new(fencing::Fencing::new(now)),
         AnyDuty::new(bmc_checks::BmcChecks::default()),
+        AnyDuty::new(ceph::CephOrders::default()),
         AnyDuty::new(backup_lists::BackupLists::default()),
         AnyDuty::new(backup_schedules::BackupSchedules::default()),
         AnyDuty::new(state_backups::StateBackups::default()),

@@ -9,6 +9,7 @@ pub mod admit;
 pub mod backups;
 pub mod browse;
 pub mod capacity;
+pub mod ceph;
 pub mod checkpoints;
 pub mod credentials;
 pub mod desired;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use async_trait::async_trait;
+use berth_model::ceph::{CephOrder, CephReport};
 use berth_model::failover::{Bmc, BmcReading, PowerAction, WitnessCall};
 use berth_model::host::Host;
 use berth_model::image::Sha256Digest;
@@ -139,6 +140,8 @@ pub trait Hosts: Send + Sync + 'static {
     async fn check_backups(&self, host: &Host, check: &BackupCheck) -> Result<BTreeMap<Uid, String>, CallError>;
 
     async fn call_backup_pool(&self, host: &Host, call: &BackupCall) -> Result<BackupAnswer, CallError>;
+
+    async fn run_ceph_order(&self, host: &Host, order: &CephOrder) -> Result<CephReport, CallError>;
 
     async fn list_disks(&self, host: &Host, search: &DiskSearch) -> Result<DiskListing, CallError>;
 

@@ -31,6 +31,7 @@ macro_rules! write_requests {
 }
 
 write_requests! {
+    v1::InitCephRequest, v1::AddCephMonitorRequest, v1::AddCephDiskRequest, v1::RemoveCephDiskRequest,
     v1::StartDrainRequest, v1::CancelDrainRequest, v1::PutDisruptionBudgetRequest, v1::DeleteDisruptionBudgetRequest,
     v1::CreateVmRequest, v1::StartVmRequest, v1::StopVmRequest, v1::RestartVmRequest, v1::ResetVmRequest, v1::PauseVmRequest,
     v1::ResumeVmRequest, v1::DeleteVmRequest,
@@ -119,6 +120,7 @@ macro_rules! read_requests {
 
 read_requests! {
     v1::SearchVmsRequest, v1::SearchHostsRequest, v1::GetSummaryRequest, v1::GetOutageRequest, v1::GetRightsRequest,
+    v1::GetCephRequest,
     v1::PlanDrainRequest, v1::GetDrainRequest, v1::ListDrainsRequest, v1::GetDisruptionBudgetRequest,
     v1::ListDisruptionBudgetsRequest,
     v1::GetVmUsageRequest, v1::GetHostUsageRequest, v1::ListUsageRequest,

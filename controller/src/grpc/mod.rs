@@ -13,6 +13,7 @@ mod auth;
 mod backup;
 mod browse;
 mod caller;
+mod ceph;
 mod certificate;
 mod cluster;
 mod credential;
@@ -64,6 +65,7 @@ use berth_proto::v1::account_service_server::AccountServiceServer;
 use berth_proto::v1::agent_service_server::AgentServiceServer;
 use berth_proto::v1::backup_service_server::BackupServiceServer;
 use berth_proto::v1::browse_service_server::BrowseServiceServer;
+use berth_proto::v1::ceph_service_server::CephServiceServer;
 use berth_proto::v1::certificate_service_server::CertificateServiceServer;
 use berth_proto::v1::cluster_service_server::ClusterServiceServer;
 use berth_proto::v1::credential_service_server::CredentialServiceServer;
@@ -232,6 +234,7 @@ pub(crate) async fn serve(
             berth_proto::MAX_DRY_RUN_BYTES
         ))
         .add_service(guarded!(PreferenceServiceServer, preference::Service(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(CephServiceServer, ceph::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(DrainServiceServer, drain::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(FailoverServiceServer, failover::Service::new(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(

@@ -5,6 +5,7 @@
 
 mod api;
 mod backups;
+mod ceph;
 mod cluster;
 mod failover;
 mod guest_clusters;
@@ -28,6 +29,7 @@ pub(crate) fn register(metrics: &Metrics, log: &berth_raft::Handle, control: &Co
         log.metrics().register(registry.sub_registry_with_prefix("berth"));
         registry.register_collector(Box::new(cluster::ClusterCollector(control.clone())));
         registry.register_collector(Box::new(failover::FailoverCollector(control.clone())));
+        registry.register_collector(Box::new(ceph::CephCollector(control.clone())));
         registry.register_collector(Box::new(guest_clusters::GuestClusterCollector(control.clone())));
         registry.register_collector(Box::new(backups::BackupCollector(control.clone())));
         registry.register_collector(Box::new(updates::UpdateCollector(control.clone())));

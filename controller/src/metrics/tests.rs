@@ -16,6 +16,7 @@ use berth_pki::{Authority, Identity, Role, SealingKey, Validity};
 use berth_raft::Member;
 use berth_state::mobility::MigrationCommand;
 use berth_state::testing::World;
+use berth_state::testing::ceph::{added, note_disk};
 use berth_state::testing::drain::start_drain;
 use berth_state::testing::network::{create_object, pool};
 use berth_state::testing::storage::{daily_schedule, put_schedule};
@@ -80,6 +81,23 @@ async fn schedule_without_backups_is_overdue() {
     let text = backup_metrics().text();
     for name in ["berth_backup_overdue_vms", "berth_backup_state_overdue"] {
         assert!(text.contains(&format!(r#"{name}{{pool="vault",schedule="nightly"}} 1"#)), "{text}");
+    }
+}
+
+/// Ceph with a disk on its second host that is not up.
+fn ceph_metrics() -> Metrics {
+    let mut world = World::with_ceph();
+    world.apply_ok(note_disk(2, 9, added(9)));
+    let (control, metrics) = (TestController::new(&world.cluster, |_, _| {}).control, Metrics::new("berth-controller"));
+    metrics.register(|registry| registry.register_collector(Box::new(ceph::CephCollector(control))));
+    metrics
+}
+
+#[tokio::test]
+async fn disk_of_ceph_that_is_down_is_counted() {
+    let text = ceph_metrics().text();
+    for expected in [r#"berth_ceph_daemons_down{node="h1"} 0"#, r#"berth_ceph_daemons_down{node="h2"} 1"#] {
+        assert!(text.contains(expected), "{expected} in\n{text}");
     }
 }
 
@@ -160,8 +178,8 @@ async fn metric_names_match_list() {
     }
     names = names.replace("pool_health gauge", "pool_health gauge pool");
     // Nor do the labels of migrations, drains, backups and guest clusters.
-    let with_labels =
-        [busy_metrics(), backup_metrics(), guest_cluster_metrics().await].map(|metrics| metrics.describe_metrics());
+    let with_labels = [busy_metrics(), backup_metrics(), ceph_metrics(), guest_cluster_metrics().await]
+        .map(|metrics| metrics.describe_metrics());
     for labelled in with_labels.concat().lines() {
         let without_labels: Vec<&str> = labelled.split(' ').take(2).collect();
         names = names.replace(&format!("{}\n", without_labels.join(" ")), &format!("{labelled}\n"));

@@ -135,6 +135,7 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         | Body::Transaction { .. }
         | Body::ReportHost { .. }
         | Body::NoteHoldings { .. } => return None,
+        Body::Ceph(command) => command.required_rights()?,
         Body::Drain(command) => command.required_rights()?,
         Body::Failover(command) => command.required_rights()?,
         Body::GuestCluster(command) => command.required_rights()?,

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use berth_model::access::{Account, Role};
+use berth_model::ceph::Ceph;
 use berth_model::credential::{AccessLogHead, Authority, Token};
 use berth_model::guest_cluster::GuestCluster;
 use berth_model::host::{Eviction, Host, Liveness};
@@ -89,6 +90,7 @@ pub struct Cluster {
     /// By project and name.
     pub guest_clusters: OrdMap<(Name, Name), Arc<GuestCluster>>,
     pub updates: crate::updates::Updates,
+    pub ceph: Option<Arc<Ceph>>,
     pub volumes: OrdMap<VolumeUid, Arc<Volume>>,
     pub storage: Storage,
     pub kube: KubeObjects,

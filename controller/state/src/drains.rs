@@ -242,7 +242,10 @@ impl Cluster {
                 drain.remaining.push(entry);
             }
         }
-        if was_running && drain.remaining.is_empty() {
+        if was_running {
+            drain.waits_for = if drain.remaining.is_empty() { self.wait_for_ceph(&drain) } else { String::new() };
+        }
+        if was_running && drain.remaining.is_empty() && drain.waits_for.is_empty() {
             (drain.state, drain.state_since) = (DrainState::Done, now);
         } else if was_running && !is_running {
             (drain.state, drain.state_since) = (DrainState::Expired, now);

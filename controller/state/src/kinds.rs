@@ -3,6 +3,7 @@
 mod generate;
 
 use berth_model::access::{Account, Role};
+use berth_model::ceph::Ceph;
 use berth_model::credential::{Authority, Token};
 use berth_model::guest_cluster::GuestCluster;
 use berth_model::host::Host;
@@ -256,6 +257,12 @@ generate::object_kinds! {
         all: cluster.updates.machines.values(),
         find: cluster.updates.machines.values().find(|machine| machine.meta.name == *name),
         insert: cluster.updates.machines.insert(object.position, object),
+    }
+    Ceph = Ceph {
+        name: "ceph", in_project: false, digest: 44, record: 0x022c, layout: layout::ceph::Ceph,
+        all: cluster.ceph.iter(),
+        find: cluster.ceph.as_ref().filter(|ceph| ceph.meta.name == *name),
+        insert: cluster.ceph.replace(object),
     }
 }
 

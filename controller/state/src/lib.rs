@@ -12,6 +12,7 @@ mod access;
 pub mod apply;
 pub mod backup;
 pub mod budgets;
+pub mod ceph;
 pub mod cluster;
 pub mod command;
 pub mod digest;

@@ -249,6 +249,8 @@ pub enum Rejection {
     GuestClusterRefused { reason: String },
     #[error("{reason}")]
     UpdateRefused { reason: String },
+    #[error("{reason}")]
+    CephRefused { reason: String },
 }
 
 fn scope_text(project: Option<&Name>) -> String {

@@ -93,6 +93,7 @@ fn growing_project(cluster: &Cluster, body: &Body) -> Option<Name> {
         | Body::DeleteToken { .. }
         | Body::Join { .. }
         | Body::OpenSession { .. }
+        | Body::Ceph(_)
         | Body::Drain(_)
         | Body::NoteAccesses { .. }
         | Body::Kube(_)

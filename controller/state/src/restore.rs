@@ -66,6 +66,7 @@ pub fn start_next_incarnation(cluster: &Cluster, now: Timestamp, random: u64, at
     renewed.orphan_placements = OrdMap::new();
     renewed.cancel_drains_after_restore(at);
     renewed.updates.cancel_after_restore();
+    renewed.forbid_erasing_after_restore();
     // Join tokens and links may have been used since the backup, and sessions ended. Controllers start new access logs.
     let is_account_token = |token: &Arc<Token>| matches!(token.purpose, TokenPurpose::Account { .. });
     let account_tokens = cluster.tokens.iter().filter(|(_, token)| is_account_token(token));

@@ -1,5 +1,6 @@
 //! A small cluster for tests. All invariants are checked after each command.
 
+pub mod ceph;
 pub mod drain;
 pub mod failover;
 pub mod migration;

@@ -23,6 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
 use super::{client_identity, missing_field_error, ticket_rejected_error};
+use crate::ceph::booking::Booking;
 use crate::clock::now;
 use crate::storage::tasks::Tasks;
 use crate::storage::transfer::QUEUE_LENGTH;
@@ -140,6 +141,22 @@ impl HostStorageService for Service {
         let (tasks, call) = (Arc::clone(&self.tasks), BackupCall::try_from(request.into_inner()).map_err(invalid)?);
         let answer = spawn_blocking(move || tasks.call_backup_pool(&call)).await.map_err(panicked)?.map_err(failed)?;
         Ok(Response::new((&answer).into()))
+    }
+
+    async fn run_ceph_order(
+        &self,
+        request: Request<v1::HostCephOrder>,
+    ) -> Result<Response<v1::HostCephReport>, Status> {
+        let (tasks, order) = (Arc::clone(&self.tasks), request.get_ref().clone());
+        if spawn_blocking(move || Booking::store(&tasks.config.data_dir, &order))
+            .await
+            .map_err(panicked)?
+            .map_err(failed)?
+        {
+            self.tasks.storage.ceph_booking_changed.notify_one();
+        }
+        let report = crate::ceph::relay(&self.tasks.config, request.get_ref()).await;
+        report.map(Response::new).map_err(|error| failed(format!("{error:#}")))
     }
 
     async fn list_disks(&self, request: Request<v1::HostDiskSearch>) -> Result<Response<v1::HostDiskListing>, Status> {

@@ -62,6 +62,8 @@ pub struct HostStorage {
     pub(crate) pools: Pools,
     /// Notified when a task has added or removed an image.
     pub(crate) images_changed: Notify,
+    /// Notified when Ceph gets more or less of this host.
+    pub(crate) ceph_booking_changed: Notify,
     libvirt: LibvirtBackend,
     paths: Paths,
     io_uring: bool,
@@ -93,6 +95,7 @@ impl HostStorage {
             images: Images::open(&paths.images, &paths.image_scan_cache)?,
             pools: Pools::new(&paths.volumes, &paths.ceph_dir)?,
             images_changed: Notify::new(),
+            ceph_booking_changed: Notify::new(),
             libvirt,
             paths: paths.clone(),
             io_uring: berth_hostsys::io_uring::is_available(Path::new("/")),

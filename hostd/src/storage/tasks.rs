@@ -62,8 +62,8 @@ pub struct Dependencies {
 
 /// The tasks of this host.
 pub struct Tasks {
-    pub(super) storage: Arc<HostStorage>,
-    pub(super) config: Config,
+    pub(crate) storage: Arc<HostStorage>,
+    pub(crate) config: Config,
     pub(super) jobs: watch::Receiver<BTreeMap<VmUid, Uid>>,
     pub(super) credentials: Credentials,
     pub(super) schedule_thaw: ThawScheduler,

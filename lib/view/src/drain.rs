@@ -35,6 +35,9 @@ pub struct DrainStatusView {
     /// Number of VMs that have left the host or were stopped.
     pub evacuated: u32,
     pub remaining: Vec<DrainedVmView>,
+    /// Why it is not done although no VM is left.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub waits_for: String,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -62,7 +65,7 @@ impl DrainView {
 
 impl From<v1::Drain> for DrainView {
     fn from(wire: v1::Drain) -> Self {
-        let v1::Drain { meta, deadline_at_ms, state, state_since_ms, remaining, evacuated, partial } = wire;
+        let v1::Drain { meta, deadline_at_ms, state, state_since_ms, remaining, evacuated, partial, waits_for } = wire;
         let to_view = |v1::DrainedVm { project, name, evacuation, attempts, waits_for }| DrainedVmView {
             vm: format!("{project}/{name}"),
             evacuation: evacuation_name(evacuation),
@@ -79,6 +82,7 @@ impl From<v1::Drain> for DrainView {
                 state_since: Timestamp::from_millis(state_since_ms),
                 evacuated,
                 remaining: remaining.into_iter().map(to_view).collect(),
+                waits_for,
             },
         }
     }

@@ -5,6 +5,7 @@
 
 pub mod account;
 pub mod capacity;
+pub mod ceph;
 pub mod cluster;
 pub mod drain;
 pub mod equivalent;
@@ -137,6 +138,9 @@ wire_enums! {
     MigrationCause = "MIGRATION_CAUSE_";
     MigrationMethod = "MIGRATION_METHOD_";
     RebalanceMode = "REBALANCE_MODE_";
+    CephStage = "CEPH_STAGE_";
+    CephHealthLevel = "CEPH_HEALTH_LEVEL_";
+    CephDiskState = "CEPH_DISK_STATE_";
     DrainState = "DRAIN_STATE_";
     Evacuation = "EVACUATION_";
     FailoverMode = "FAILOVER_MODE_";

@@ -81,6 +81,8 @@ pub struct Drain {
     pub remaining: Vec<DrainedVm>,
     /// Number of VMs that have left the host or were stopped.
     pub evacuated: u32,
+    /// Why it is not done although no VM is left, as a sentence; otherwise empty.
+    pub waits_for: String,
 }
 
 /// A part of the VMs that a budget selects.

@@ -157,6 +157,7 @@ fn reflection_lists_every_service() {
             "AgentService",
             "BackupService",
             "BrowseService",
+            "CephService",
             "CertificateService",
             "ClusterService",
             "CredentialService",

@@ -438,6 +438,7 @@ pub(crate) const fn rejection_name(rejection: &Rejection) -> &'static str {
         Rejection::MigrationRefused { .. } => "MigrationRefused",
         Rejection::MigrationSwitched { .. } => "MigrationSwitched",
         Rejection::FailoverRefused { .. } => "FailoverRefused",
+        Rejection::CephRefused { .. } => "CephRefused",
         Rejection::GuestClusterRefused { .. } => "GuestClusterRefused",
         Rejection::UpdateRefused { .. } => "UpdateRefused",
     }

@@ -154,6 +154,12 @@ fn check_outcome(drain: &DrainView) -> Result<(), Failure> {
         "Expired" => "the deadline has passed",
         _ => "the drain was cancelled",
     };
+    if !drain.status.waits_for.is_empty() {
+        let failure = Failure::failed(format!("{host} is empty, but must stay on: {cause}")).code("BE-6091");
+        return Err(failure
+            .note(single_line(&drain.status.waits_for))
+            .hint("see 'berth ceph status', and repeat the command"));
+    }
     let stayed = render::drain::vm_count(drain.status.remaining.len());
     let failure = Failure::failed(format!("{host} is not empty: {cause}, and {stayed} stayed"))
         .code("BE-6091")

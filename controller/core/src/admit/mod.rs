@@ -6,6 +6,7 @@
 mod account;
 mod backup_pool;
 mod catalog;
+mod ceph;
 mod disk;
 mod drain;
 mod fencing;
@@ -54,6 +55,8 @@ pub use account::{
 pub use backup_pool::{BackupPoolRequest, ScheduleChanges, ScheduleRequest};
 pub(crate) use backup_pool::{set_schedules, set_up_backup_pool};
 pub use catalog::{create_instance_type, create_preference, delete_instance_type, delete_preference};
+pub use ceph::CephRequest;
+pub(crate) use ceph::change_ceph;
 pub use disk::{DiskRequest, attach_disk, detach_disk};
 pub use drain::{BudgetRequest, cancel_drain, create_budget, delete_budget, find_budget, start_drain, update_budget};
 pub use fencing::{SetBmc, UpdateFailover, remove_bmc, set_bmc, suspend_failover, update_failover};

@@ -78,8 +78,13 @@ pub fn delete_secret(view: &Cluster, target: &Target) -> Result<Body, Error> {
     Ok(Body::DeleteSecret { project: meta.project.clone(), name: meta.name.clone(), expect: target.precondition() })
 }
 
-/// Decrypts a secret that a user has named. Those of guest clusters need more than the right to use a secret.
+/// Decrypts a secret that a user has named. Those of guest clusters and Ceph need more than the right to use a secret.
 pub(crate) fn use_secret(view: &Cluster, project: &Name, name: &str, seal: &dyn Seal) -> Result<UserData, Error> {
+    if view.is_secret_of_ceph(project, name) {
+        return Err(
+            Rejection::CephRefused { reason: format!("only Ceph and its pool can use the secret {name:?}") }.into()
+        );
+    }
     let mut clusters = view.guest_clusters_by_name(Some(project), None);
     if let Some(owner) = clusters.find(|cluster| cluster.secret_names().any(|own| own.as_str() == name)) {
         let reason = format!("only guest cluster {:?} can use the secret {name:?}", owner.meta.name);

@@ -151,7 +151,7 @@ fn may_know(reader: &Reader, rights: &Rights, kind: ObjectKind, project: Option<
         ObjectKind::Secret => allows(Right::SecretRead),
         ObjectKind::Kube => allows(Right::ConfigRead),
         ObjectKind::Project => allows(Right::ProjectRead),
-        ObjectKind::Host | ObjectKind::Drain | ObjectKind::Pool => allows(Right::HostRead),
+        ObjectKind::Host | ObjectKind::Drain | ObjectKind::Pool | ObjectKind::Ceph => allows(Right::HostRead),
         ObjectKind::Account => allows(Right::AccountRead) || allows_somewhere(Right::MemberRead),
         ObjectKind::Token => allows(Right::AccountRead),
         ObjectKind::Authority | ObjectKind::UpdateSettings | ObjectKind::Rollout | ObjectKind::RolloutMachine => {

@@ -1,6 +1,7 @@
 //! The cluster at a glance, and what needs attention.
 
 use berth_model::access::Right;
+use berth_model::ceph::HealthLevel;
 use berth_model::guest_cluster::GuestClusterPhase;
 use berth_model::host::Liveness;
 use berth_model::mobility::DrainState;
@@ -81,6 +82,7 @@ enum Reason {
     HostSilent,
     HostImpaired,
     DrainExpired,
+    CephUnwell,
     PoolUnavailable,
     PoolNearlyFull,
     FailoverSuspended,
@@ -111,6 +113,7 @@ impl Reason {
             Self::DrainExpired => {
                 (Kind::Drain, "DrainExpired", false, ["drain has left VMs behind", "drains have left VMs behind"])
             }
+            Self::CephUnwell => (Kind::Ceph, "CephUnwell", false, ["Ceph is not healthy"; 2]),
             Self::PoolUnavailable => {
                 (Kind::Pool, "PoolUnavailable", false, ["pool is unusable on a host", "pools are unusable on hosts"])
             }
@@ -140,7 +143,7 @@ impl Reason {
             ),
         };
         let title = match count {
-            _ if kind == Kind::ClusterMobility => one.to_owned(),
+            _ if matches!(kind, Kind::ClusterMobility | Kind::Ceph) => one.to_owned(),
             1 => format!("1 {one}"),
             _ => format!("{count} {several}"),
         };
@@ -246,12 +249,17 @@ fn of_infrastructure(index: &Index) -> Vec<Attention> {
     let suspension = view.failover_suspended_until().zip(view.mobility.settings.as_ref());
     let suspension = suspension
         .map(|(until, settings)| Finding::in_cluster(&settings.meta, format!("no VM fails over until {until}")));
+    let ceph = crate::ceph::status(view).filter(|ceph| ceph.health.level != HealthLevel::Ok).map(|ceph| {
+        let message = ceph.health.findings.first().map_or("its monitors do not answer", String::as_str);
+        Finding::in_cluster(&ceph.meta, message.into())
+    });
     let (unavailable, full) = of_pools(view);
     vec![
         Reason::HostSilent.of_all(hosts(false)),
         Reason::HostImpaired.of_all(hosts(true)),
         Reason::PoolNearlyFull.of_all(full),
         Reason::PoolUnavailable.of_all(unavailable),
+        Reason::CephUnwell.of_all(ceph),
         Reason::DrainExpired.of_all(expired),
         Reason::FailoverSuspended.of_all(suspension),
     ]

@@ -52,6 +52,9 @@ pub fn plan(view: &Cluster, host: &Host, voters: &[Voter]) -> DrainPlan {
     }
     let mut warnings: Vec<String> = majority_warning(view, host, voters).into_iter().collect();
     warnings.extend(stopped_vms_warning(view, host));
+    if view.ceph_depends_on(host.uid()) {
+        warnings.push(format!("Ceph runs on {}: the drain ends only when Ceph can spare the host", host.meta.name));
+    }
     DrainPlan { duration: total_duration(view, &evacuations, &mut budgets), vms: evacuations, warnings }
 }
 

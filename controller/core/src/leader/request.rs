@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use berth_model::Uid;
+use berth_model::ceph::{CephOrder, CephReport};
 use berth_model::failover::{BmcReading, PowerAction, WitnessCall};
 use berth_model::host::Host;
 use berth_model::storage::{
@@ -45,6 +46,7 @@ pub enum HostCall {
     ProbePools(Vec<PoolProbe>, Reply<Result<Vec<PoolOnHost>, CallError>>),
     CheckBackups(Box<BackupCheck>, Reply<Result<BTreeMap<Uid, String>, CallError>>),
     BackupPool(Box<BackupCall>, Reply<Result<BackupAnswer, CallError>>),
+    Ceph(Box<CephOrder>, Reply<Result<CephReport, CallError>>),
     ListDisks(DiskSearch, Reply<Result<DiskListing, CallError>>),
     ReadCpuUse(Reply<Result<CpuUse, CallError>>),
     Witness(Vec<WitnessCall>, Reply<Result<Vec<u64>, CallError>>),

@@ -169,6 +169,7 @@ impl Controller {
                 HostCall::ProbePools(probes, reply) => reply.send(hosts.probe_pools(&host, &probes).await),
                 HostCall::CheckBackups(check, reply) => reply.send(hosts.check_backups(&host, &check).await),
                 HostCall::BackupPool(call, reply) => reply.send(hosts.call_backup_pool(&host, &call).await),
+                HostCall::Ceph(order, reply) => reply.send(hosts.run_ceph_order(&host, &order).await),
                 HostCall::ListDisks(search, reply) => reply.send(hosts.list_disks(&host, &search).await),
                 HostCall::ReadCpuUse(reply) => reply.send(hosts.read_cpu_use(&host).await),
                 HostCall::Witness(calls, reply) => reply.send(hosts.witness(&host, &calls).await),

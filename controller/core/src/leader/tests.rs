@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use berth_model::ceph::{CephOrder, CephReport};
 use berth_model::failover::{BmcReading, PowerAction, WitnessCall};
 use berth_model::host::{Host, Liveness};
 use berth_model::session::{ToController, ToHost};
@@ -340,6 +341,10 @@ impl Hosts for ScriptedHosts {
 
     async fn call_backup_pool(&self, host: &Host, call: &BackupCall) -> Result<BackupAnswer, CallError> {
         SilentHosts.call_backup_pool(host, call).await
+    }
+
+    async fn run_ceph_order(&self, _: &Host, _: &CephOrder) -> Result<CephReport, CallError> {
+        std::future::pending().await
     }
 
     async fn list_disks(&self, host: &Host, search: &DiskSearch) -> Result<DiskListing, CallError> {

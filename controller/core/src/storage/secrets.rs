@@ -1,8 +1,9 @@
 //! Finds the secrets that hosts need for registries and pools. Hosts store none on disk, so calls carry their own.
 
 use berth_model::Name;
+use berth_model::ceph::Ceph;
 use berth_model::session::UserData;
-use berth_model::storage::{BackupAccess, Job, JobAction, SecretRef};
+use berth_model::storage::{BackupAccess, Job, JobAction, PoolKind, RbdPool, SecretRef};
 use berth_state::Cluster;
 
 use crate::admit;
@@ -33,7 +34,13 @@ fn backup_pool_of<'a>(view: &'a Cluster, job: &'a Job) -> Option<&'a Name> {
 }
 
 pub(crate) fn secret_of_pool(view: &Cluster, seal: &dyn Seal, pool: &Name) -> Result<Option<UserData>, Error> {
-    view.pool(pool).and_then(|pool| pool.spec.kind.secret()).map(|secret| open(view, seal, secret)).transpose()
+    match view.pool(pool).map(|pool| &pool.spec.kind) {
+        // Nothing else may use this secret.
+        Some(PoolKind::Rbd(RbdPool { secret, .. })) if secret.name.as_str() == Ceph::POOL_SECRET => {
+            admit::decrypt_secret(view, &secret.project, Ceph::POOL_SECRET, seal).map(Some)
+        }
+        kind => kind.and_then(PoolKind::secret).map(|secret| open(view, seal, secret)).transpose(),
+    }
 }
 
 fn open(view: &Cluster, seal: &dyn Seal, secret: &SecretRef) -> Result<UserData, Error> {

@@ -180,6 +180,7 @@ impl Round<'_> {
         let mut waiting = drain.remaining.iter().filter(|entry| !entry.waits_for.is_empty());
         match waiting.find_map(|entry| Some((&self.view.vms.get(&entry.vm)?.meta, &entry.waits_for))) {
             Some((vm, reason)) if !is_moving => format!("VM {}/{}: {reason}", vm.project, vm.name),
+            _ if !drain.waits_for.is_empty() => drain.waits_for.clone(),
             _ => "its VMs are leaving".into(),
         }
     }

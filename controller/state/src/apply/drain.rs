@@ -120,6 +120,7 @@ fn new_drain(cluster: &Cluster, host: HostUid, uid: Uid, deadline: Millis) -> Re
         state_since: now,
         remaining: entries.filter(|entry| entry.evacuation.is_some()).cloned().collect(),
         evacuated: 0,
+        waits_for: String::new(),
     })
 }
 

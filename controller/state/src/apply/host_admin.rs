@@ -204,6 +204,8 @@ pub(super) fn remove(
         format!("it may still run {vms} VMs that were evicted from it")
     } else if !host.orphans.is_empty() {
         format!("it last reported {} orphans", host.orphans.len())
+    } else if cluster.ceph.as_ref().is_some_and(|ceph| ceph.runs_on(uid)) {
+        "it has a monitor or disks of Ceph".into()
     } else if volumes > 0 {
         format!("{volumes} volumes are stored on it")
     } else if snapshots > 0 {
@@ -221,6 +223,7 @@ pub(super) fn remove(
         cluster.remove_orphan_placement(uid, vm);
     }
     migration::abort_requests_for(cluster, changes, uid, &format!("host {name} was removed"));
+    super::ceph::forget_host(cluster, changes, uid);
     super::drain::forget_host(cluster, changes, uid);
     cluster.remove_host(changes, uid);
     super::storage::forget_host(cluster, changes, &host);

@@ -3,6 +3,7 @@
 mod account;
 mod budget;
 mod catalog;
+mod ceph;
 mod credential;
 mod drain;
 mod failover;
@@ -174,6 +175,7 @@ fn dispatch(
         Body::CreateVm { uid, project, name, labels, annotations, spec } => {
             vm::create(cluster, changes, at, &vm::NewVm { uid: *uid, project, name, labels, annotations, spec })
         }
+        Body::Ceph(command) => ceph::execute(cluster, changes, command),
         Body::Drain(command) => drain::execute(cluster, changes, command),
         Body::Failover(command) => failover::execute(cluster, changes, command),
         Body::GuestCluster(command) => guest_cluster::execute(cluster, changes, command),

@@ -57,6 +57,7 @@ fn find_secret(cluster: &Cluster, project: &Name, name: &Name, expect: Precondit
     let existing = cluster.secret(project, name).ok_or_else(missing)?;
     check_revision("secret", name, existing.meta.revision, expect)?;
     super::storage::check_is_no_key(cluster, project, name)?;
+    super::ceph::check_is_no_key(cluster, project, name)?;
     Ok(Arc::clone(existing))
 }
 

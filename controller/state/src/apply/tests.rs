@@ -2,6 +2,7 @@
 
 mod accounts;
 mod authorization;
+mod ceph;
 mod credentials;
 mod drains;
 mod failover;

@@ -1,6 +1,7 @@
 //! Stored records stay readable: golden files with every record, and with every variant of every enum.
 
 mod backups;
+mod ceph;
 mod drains;
 mod extensions;
 mod failover;

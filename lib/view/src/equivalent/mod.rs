@@ -7,6 +7,7 @@
 #![expect(clippy::unnecessary_wraps, reason = "all writers have the same signature")]
 
 mod access;
+mod ceph;
 mod command;
 mod guest_clusters;
 mod hosts;
@@ -96,6 +97,10 @@ pub fn describe(method: &str, request: &[u8]) -> Result<Equivalent, DecodeError>
         "DetachNic" => DetachNicRequest: vm::detach_nic;
 
         "UpdateHost" => UpdateHostRequest: hosts::update;
+        "InitCeph" => InitCephRequest: ceph::init;
+        "AddCephMonitor" => AddCephMonitorRequest: ceph::add_monitor;
+        "AddCephDisk" => AddCephDiskRequest: ceph::add_disk;
+        "RemoveCephDisk" => RemoveCephDiskRequest: ceph::remove_disk;
         "StartDrain" => StartDrainRequest: hosts::drain;
         "CancelDrain" => CancelDrainRequest: hosts::cancel_drain;
         "ConfirmDead" => ConfirmDeadRequest: hosts::confirm_dead;

@@ -190,6 +190,11 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
             Operators,
             DeleteVolumeRequest { write: Some(write.clone()), project: project.clone(), name: volume() }
         ),
+        row!("CephService/GetCeph", ClusterReaders, GetCephRequest {}),
+        row!("CephService/InitCeph", ClusterAdmins, InitCephRequest {}),
+        row!("CephService/AddCephMonitor", ClusterAdmins, AddCephMonitorRequest {}),
+        row!("CephService/AddCephDisk", ClusterAdmins, AddCephDiskRequest {}),
+        row!("CephService/RemoveCephDisk", ClusterAdmins, RemoveCephDiskRequest {}),
         row!("DrainService/PlanDrain", ClusterReaders, PlanDrainRequest { host: new() }),
         row!("DrainService/StartDrain", ClusterOperators, StartDrainRequest { host: new() }),
         row!("DrainService/GetDrain", ClusterReaders, GetDrainRequest { host: new() }),

@@ -79,6 +79,7 @@ stored_enum! {
         #[since(3)] FailoverRefused { reason: String },
         #[since(3)] GuestClusterRefused { reason: String },
         #[since(3)] UpdateRefused { reason: String },
+        #[since(3)] CephRefused { reason: String },
     }
 }
 

@@ -18,6 +18,7 @@ use super::access::{
     AccessLogHead, FormerIssuer, Grant, Issuer, NewSession, QuotaResource, ResealedValue, Right, TokenPurpose,
 };
 use super::catalog::{ImageSpec, InstanceTypeSpec, PreferenceSpec};
+use super::ceph::CephCommand;
 use super::drain::DrainCommand;
 use super::failover::FailoverCommand;
 use super::guest_cluster::GuestClusterCommand;
@@ -137,6 +138,7 @@ stored_enum! {
         #[since(3)] GuestCluster(command: Box<GuestClusterCommand>),
         #[since(3)] OpenSession { session: Box<NewSession> },
         #[since(3)] Update(command: Box<UpdateCommand>),
+        #[since(3)] Ceph(command: Box<CephCommand>),
     }
 }
 

@@ -45,7 +45,8 @@ stored_struct! {
         state: DrainState,
         state_since: Timestamp,
         remaining: Vec<DrainedVm>,
-        evacuated: u32,
+        evacuated: u32;
+        #[tag(1410, since = 3)] waits_for: String,
     }
     DisruptionBudget = model::mobility::DisruptionBudget { meta: Meta, vms: Selector, limit: BudgetLimit }
 }

@@ -7,6 +7,7 @@ pub(crate) mod access;
 pub(crate) mod answer;
 pub(crate) mod backup;
 pub(crate) mod catalog;
+pub(crate) mod ceph;
 pub(crate) mod command;
 pub(crate) mod drain;
 pub(crate) mod failover;

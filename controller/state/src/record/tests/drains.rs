@@ -48,6 +48,7 @@ fn objects() -> [StoredObject; 2] {
         state_since: NOW,
         remaining: vec![entry],
         evacuated: 7,
+        waits_for: String::new(),
     };
     let (vms, limit) = ("app=web".parse().unwrap(), BudgetLimit::MinAvailable(VmShare::Count(2)));
     let budget = DisruptionBudget { meta: meta(vm_uid(6).0, "web"), vms, limit };

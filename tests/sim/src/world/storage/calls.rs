@@ -68,6 +68,9 @@ impl World {
             HostCall::BackupPool(call, reply) if matches!(call.action, BackupAction::Describe(_)) => {
                 self.answer_call(number, requester, reply, BackupAnswer::default());
             }
+            call @ HostCall::Ceph(..) => {
+                self.fail_call(1, requester, call, CallError::Unsupported("simulated hosts have no Ceph".into()));
+            }
             call @ HostCall::BackupPool(..) => {
                 self.fail_call(1, requester, call, CallError::Unsupported("simulated pools list no backups".into()));
             }
@@ -81,6 +84,7 @@ impl World {
         match call {
             HostCall::RunTask(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::ProbePools(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
+            HostCall::Ceph(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::CheckBackups(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::BackupPool(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::Witness(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
