@@ -151,6 +151,12 @@ export function DrainProgress({ drain }: { drain: Drain }) {
     );
   const total = evacuated + remaining.length;
   const isRunning = state === DrainState.RUNNING;
+  if (drain.waitsFor)
+    return (
+      <Notice tone="warn" title="The host is empty, but must stay on">
+        {sentence(drain.waitsFor)} {!isRunning && "The drain has passed its deadline: drain again."}
+      </Notice>
+    );
   return (
     <Card
       title={isRunning ? "Drain" : "The drain has passed its deadline"}

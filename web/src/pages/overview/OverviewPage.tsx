@@ -101,6 +101,7 @@ const LISTS: Partial<Record<ObjectKind, string>> = {
   [ObjectKind.VOLUME]: "/volumes",
   [ObjectKind.SNAPSHOT]: "/snapshots",
   [ObjectKind.POOL]: "/pools",
+  [ObjectKind.CEPH]: "/ceph",
   [ObjectKind.JOB]: "/jobs",
   [ObjectKind.MIGRATION]: "/migrations",
   [ObjectKind.NETWORK]: "/networks",

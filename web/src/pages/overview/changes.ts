@@ -3,7 +3,7 @@ import { type HistoryRecord, ObjectKind } from "@/gen/berth/v1/history_pb";
 type Change = Pick<HistoryRecord, "requestId" | "kind" | "command">;
 
 /** Their names are generated, and say nothing to people. */
-const UNNAMED = new Set([ObjectKind.JOB, ObjectKind.MIGRATION, ObjectKind.CLUSTER_MOBILITY]);
+const UNNAMED = new Set([ObjectKind.JOB, ObjectKind.MIGRATION, ObjectKind.CEPH, ObjectKind.CLUSTER_MOBILITY]);
 
 export function hasTellingName(kind: ObjectKind): boolean {
   return !UNNAMED.has(kind);
