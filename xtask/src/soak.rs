@@ -75,6 +75,8 @@ enum Part {
     Install,
     /// Use every feature that touches libvirt on emulated Debian 12 and 13 with KVM and AppArmor, from the packages. Needs root
     Server,
+    /// Set up Ceph on three emulated servers as the manual says, and switch off the one with a protected VM. Needs root
+    Ceph,
     /// Install the system image on emulated machines and update it, with power cuts; install from the offline bundle. Needs root
     Appliance,
     /// Store the usage history of 250 VMs for 30 days, and measure memory, disk space and CPU time
@@ -274,6 +276,7 @@ Phase::integration_tests("replaced QEMU", "test(vm_leaves_a_qemu)"),
         Part::Failover => failover_phases(),
         Part::Install => installation::package_phases(),
         Part::Server => installation::server_phases(),
+        Part::Ceph => installation::ceph_phases(),
         Part::Appliance => installation::appliance_phases(),
         Part::Usage => vec![Phase::new(
             "30 days of 250 VMs",
@@ -395,6 +398,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             | Part::Failover
             | Part::Install
             | Part::Server
+            | Part::Ceph
             | Part::Appliance
             | Part::Release => {
                 return crate::test::build();

@@ -51,6 +51,45 @@ pub fn run_on_two_servers(image: &str, scripts: [&str; 2], files: &[PathBuf]) {
     });
 }
 
+/// Like [`run_on_two_servers`] for three, with the switch in the first. Each has more memory, two empty SCSI disks, and the
+/// directory with the 9p tag `shared` that all can write to.
+///
+/// # Panics
+/// When a server does not boot, or its script fails.
+pub fn run_on_three_servers(image: &str, scripts: [&str; 3], files: &[PathBuf]) {
+    const DISK_BYTES: u64 = 10 << 30;
+    let (image, scratch) = (machine::image(image), tempfile::tempdir().expect("the temporary directory is writable"));
+    let dir = scratch.path().display();
+    fs::create_dir(scratch.path().join("shared")).expect("a new directory is writable");
+    std::thread::scope(|scope| {
+        for (own, script) in (1..).zip(scripts) {
+            let mut options = vec![format!(
+                "-m 8G -device i6300esb -device virtio-scsi-pci
+                -netdev hubport,id=link,hubid=0 -device virtio-net-pci,netdev=link,mac=52:54:00:00:01:0{own}
+                -virtfs local,path={dir}/shared,mount_tag=shared,security_model=none"
+            )];
+            for other in if own == 1 { 2..=3 } else { 1..=1 } {
+                options.push(format!(
+                    "-netdev dgram,id=cable{other},local.type=unix,local.path={dir}/{own}{other},\
+                    remote.type=unix,remote.path={dir}/{other}{own}
+                    -netdev hubport,id=port{other},hubid=0,netdev=cable{other}"
+                ));
+            }
+            for disk in ["a", "b"] {
+                let path = format!("{dir}/{own}{disk}");
+                fs::File::create(&path).and_then(|file| file.set_len(DISK_BYTES)).expect("a new directory is writable");
+                options.push(format!(
+                    "-drive if=none,id={disk},file={path},format=raw,cache=unsafe -device scsi-hd,drive={disk}"
+                ));
+            }
+            let image = GuestImage { name: format!("{}/{own}", image.name), ..image.clone() };
+            scope.spawn(move || {
+                boot_and_run(&image, script, files, &options.join(" ").split_whitespace().collect::<Vec<_>>());
+            });
+        }
+    });
+}
+
 fn boot_and_run(image: &GuestImage, script: &str, files: &[PathBuf], more_qemu_args: &[&str]) {
     let scratch = tempfile::tempdir_in(machine::program_dir()).expect("the directory of the programs is writable");
     let given = scratch.path().join("given");

@@ -8,7 +8,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use berth_integration::server::{run_on_server, run_on_two_servers};
+use berth_integration::server::{run_on_server, run_on_three_servers, run_on_two_servers};
 use berth_integration::{checkout, documented_commands, packages};
 
 const PREPARATION: &str = include_str!("server/common.sh");
@@ -189,6 +189,22 @@ fn guests_migrate_between_two_servers() {
 fn hung_server_is_reset_before_its_vm_starts_elsewhere() {
     let files = [packages(), vec![checkout().join("tests/integration/tests/lab/failover/records.sh")]].concat();
     run_on_pair(include_str!("server/failover.sh"), include_str!("server/hanging-host.sh"), &files);
+}
+
+#[test]
+fn vm_on_ceph_survives_its_server() {
+    let start = |number: u8| format!("{PREPARATION}number={number}\n{}", include_str!("server/trio.sh"));
+    let function = |name, section| format!("{name}() {{\n{}\n}}\n", documented_commands("ceph.md", section).join("\n"));
+    let first = [
+        start(1),
+        first_cluster()[..4].concat(),
+        function("set_up_ceph", "Setting up"),
+        function("create_protected_vm", "A protected VM"),
+        include_str!("server/ceph.sh").into(),
+    ];
+    let other = |number| start(number) + "apt install ./berth-hostd_*.deb\nexecute_commands\n";
+    let files = [packages(), vec![checkout().join("tests/integration/tests/lab/failover/records.sh")]].concat();
+    run_on_three_servers("server-13", [&first.concat(), &other(2), &other(3)], &files);
 }
 
 #[test]

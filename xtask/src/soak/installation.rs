@@ -1,4 +1,4 @@
-//! The phases of `./x soak install`, `./x soak server` and `./x soak appliance`. Later phases use the files of earlier ones in `target/soak`.
+//! The phases of `./x soak install`, `server`, `ceph` and `appliance`. Later phases use the files of earlier ones in `target/soak`.
 
 use super::{Phase, Program};
 use crate::{checkout, released};
@@ -38,6 +38,16 @@ pub(super) fn server_phases() -> Vec<Phase> {
         tests("Debian 12", "every_feature_works_on_server_12"),
         tests("migration", "guests_migrate_between_two_servers"),
         tests("failover", "hung_server_is_reset"),
+    ]
+}
+
+pub(super) fn ceph_phases() -> Vec<Phase> {
+    const PACKAGES: &str = "target/soak/ceph";
+    vec![
+        Phase::new("packages", Program::Ours("xtask"), &format!("package --uncompressed --out {PACKAGES}")),
+        Phase::integration_tests("three servers", "test(vm_on_ceph_survives_its_server)")
+            .with("BERTH_PACKAGES", checkout::root().join(PACKAGES).display())
+            .with("BERTH_SERVER_SECONDS", 7200),
     ]
 }
 
