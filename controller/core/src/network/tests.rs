@@ -231,7 +231,7 @@ fn client_on_the_announcing_host_counts_as_its_address() {
 
 #[test]
 fn load_balancer_leaves_a_host_before_its_update() {
-    let mut leader = Leader::with_apps([""; 0]);
+    let mut leader = Leader::with_apps(["db"]);
     leader.world.apply_ok(create_object("web", NetworkObjectSpec::LoadBalancer(balancer("web"))));
     leader.settle();
     let host = leader.announcer("web");
