@@ -73,7 +73,7 @@ async fn update_commands_run_on_drained_machines_and_go_back() {
     run_updater(world, dir, "h1").await;
     let failed = try_berth(world, "update status --wait").await;
     failed.assert_failed(1, "BE-6160");
-    assert!(failed.stderr.contains("E: no space left"), "{}", failed.stderr);
+    assert!(failed.err.contains("E: no space left"), "{}", failed.err);
 
     fs::rename(dir.join("h1.fails"), dir.join("reboot-required")).unwrap();
     berth(world, "update rollback --yes --no-wait").await;
