@@ -58,12 +58,12 @@ async fn update_commands_run_on_drained_machines_and_go_back() {
     let (dir, command) = (scratch.path(), scratch.path().join("update"));
     write_script(&command, UPDATE_COMMAND);
     write_script(&dir.join("systemctl"), r#"[ "$1" != reboot ] || echo "$MACHINE reboots" >> log"#);
+    start_vm_on_h1(world).await;
     for machine in ["c3", "h1"] {
         world.stop(machine);
         world.lab().start_with_env(machine, &[("BERTH_UPDATE_COMMAND", command.to_str().unwrap())]).unwrap();
         world.lab().wait_ready(machine).unwrap();
     }
-    start_vm_on_h1(world).await;
     let plan = berth(world, "update start --packages --yes --no-wait").await;
     assert_eq!(plan.matches("it has no update command").count(), 3, "{plan}");
     try_berth(world, "update start --packages --yes").await.assert_failed(1, "BE-2160");
