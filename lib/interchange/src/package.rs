@@ -112,6 +112,9 @@ pub fn describe(bytes: &[u8]) -> Result<(Machine, Dialect)> {
              and import a single disk with 'berth image create'",
         )
     };
+    if bytes.is_empty() {
+        return Err(refused("it is empty"));
+    }
     // Skips byte-order marks and the zeros of UTF-16.
     if bytes.iter().find(|byte| byte.is_ascii_graphic()) != Some(&b'<') {
         return Err(other());

@@ -117,6 +117,8 @@ fn descriptor_reaches_no_other_directory() {
 fn unusable_descriptions_name_the_cause() {
     for (text, cause) in [
         ("<!DOCTYPE a [<!ENTITY b 'c'>]><Envelope>&b;</Envelope>".to_owned(), "DTD"),
+        (String::new(), "is empty"),
+        ("<Envelope><Content/></Envelope>".to_owned(), "OVF 0.9"),
         ("<a>".repeat(100_000), "levels"),
         (OVF.replace("</Envelope>", "<VirtualSystem/></Envelope>"), "2 VMs"),
         (OVF.replace("2^30", "2^99"), "too large"),

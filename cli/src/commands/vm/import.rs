@@ -71,7 +71,8 @@ async fn check(
     let disks = std::mem::take(&mut spec.disks);
     spec.disk_size_bytes = Some(size.map_or(1 << 20, |size| size.0));
     allow_blank_disk(spec);
-    let answer = send!(session, &RequestKind::Read, service_client, create_vm, trial)?;
+    let answer =
+        send!(session, &RequestKind::Read, service_client, create_vm, trial).map_err(with_hint_about_addresses)?;
     for v1::Disk { name, .. } in disks {
         if none_if_not_found(volume::read::get(session, name.clone()).await)?.is_some() {
             return Err(Failure::failed(format!("the volume {name} exists already"))
@@ -81,6 +82,15 @@ async fn check(
     }
     let explanation = require_field(answer.explanation, "explanation")?;
     Ok(ExplanationView::new(request.name.clone(), String::new(), explanation, answer.revision))
+}
+
+/// The cluster's hint is for addresses that the user has given, but these may come from the file.
+fn with_hint_about_addresses(failure: Failure) -> Failure {
+    if failure.code_text() == Some("BE-2041") {
+        failure.hint("add --new-macs, or give other addresses with --map-network")
+    } else {
+        failure
+    }
 }
 
 /// A VM without an image needs a CD drive.

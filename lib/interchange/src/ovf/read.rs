@@ -20,6 +20,11 @@ struct Descriptor<'a> {
 pub(crate) fn read(envelope: Element<'_>) -> Result<Machine> {
     let system = match envelope.descendants("VirtualSystem").collect::<Vec<_>>()[..] {
         [system] => system,
+        [] if envelope.child("Content").exists() => {
+            return Err(refused(
+                "it is in OVF 0.9; export the VM in OVF 1, or import its disks with 'berth image create'",
+            ));
+        }
         [] => return Err(refused("it describes no VM in OVF 1 or 2; 'berth image create' imports a single disk")),
         ref all => return Err(refused(format!("it describes {} VMs; export them one by one", all.len()))),
     };
