@@ -225,4 +225,8 @@ async fn saved_state_finds_later_backups() {
     wait_for_output(world, "backup list", "later").await;
     assert_eq!(phases(world).await, ["Damaged", "Ready"]);
     berth(world, "backup verify later").await;
+
+    // What a cluster that was restored later leaves in the pool.
+    shell(&vault, "for file in eras/*; do echo $(($(cat $file) + 4)) > $file; done");
+    wait_for_output(world, "pool show vault", "a restored copy of this cluster").await;
 }
