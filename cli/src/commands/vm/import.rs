@@ -87,7 +87,7 @@ async fn check(
 /// The cluster's hint is for addresses that the user has given, but these may come from the file.
 fn with_hint_about_addresses(failure: Failure) -> Failure {
     if failure.code_text() == Some("BE-2041") {
-        failure.hint("add --new-macs, or give other addresses with --map-network")
+        failure.hint("add --new-macs, or give another address with --map-network 'FROM=NETWORK,mac=ADDRESS'")
     } else {
         failure
     }

@@ -332,3 +332,12 @@ fn verification_avoids_hosts_of_release_0_2() {
     world.apply_ok(verify);
     assert_eq!(world.cluster.running_jobs().next().unwrap().host, Some(upgraded));
 }
+
+#[test]
+fn pool_is_detached_although_a_removal_waits() {
+    let (mut world, _) = world_with_backup();
+    world.apply_ok(delete_backup());
+    assert!(world.cluster.running_jobs().next().is_some());
+    world.apply_ok(BackupCommand::DetachPool { pool: name("vault"), expect: ANY }.into());
+    assert!(world.cluster.running_jobs().next().is_none());
+}

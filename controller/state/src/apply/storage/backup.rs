@@ -36,6 +36,12 @@ pub(super) fn execute(
             for backup in cluster.backups_in(pool).map(BackupRef::of).collect::<Vec<_>>() {
                 forget(cluster, changes, &backup)?;
             }
+            // They never end if another cluster has taken the location over.
+            let is_removal = |job: &Job| matches!(&job.action, JobAction::Delete { file } if file.pool == *pool);
+            for uid in cluster.running_jobs().filter(|job| is_removal(job)).map(|job| job.meta.uid).collect::<Vec<_>>()
+            {
+                cluster.set_job(changes, uid, None);
+            }
             pool::delete(cluster, changes, pool, *expect)
         }
         BackupCommand::Create { backup, source, pool, freeze, facts } => {
