@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
+use std::net::SocketAddr;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,9 +19,10 @@ use crate::{Connection, Errno, Error, Result};
 /// Part of the package, because AppArmor lets QEMU read such settings only in this directory.
 const INSTALLED_SETTINGS: &str = "/etc/ceph/berth.conf";
 const DEFAULT_SETTINGS: &str = include_str!("../../../packaging/ceph/berth.conf");
-/// With these, a disk can be removed while it has clones.
-const CLONE_SETTINGS: &str =
-    "rbd_default_clone_format = 2\nrbd_move_parent_to_trash_on_remove = true\nrbd_cache = false";
+/// With the first two, a disk can be removed while it has clones. Ceph's own messages would break the format of the log.
+const OWN_SETTINGS: &str =
+    "rbd_default_clone_format = 2\nrbd_move_parent_to_trash_on_remove = true\nrbd_cache = false\nerr_to_stderr = false";
+const OLD_PROTOCOL_PORT: u16 = 6789;
 /// In Base64: a header of 12 bytes, and at least 16 secret ones.
 const KEY_LENGTHS: std::ops::RangeInclusive<usize> = 40..=128;
 
@@ -48,7 +50,7 @@ impl Access {
                     "Ceph rejects the key of client.{user}; put 'ceph auth get client.{user}' into the pool's secret"
                 )
             }
-            Errno::ETIMEDOUT => format!("the monitors of Ceph do not answer at {monitors}; check them and the network"),
+            Errno::ETIMEDOUT => format!("the monitors of Ceph do not answer at {monitors}; check them and the key"),
             other => format!("cannot connect to Ceph at {monitors}: {}; check these names and the key", other.desc()),
         })
     }
@@ -128,8 +130,8 @@ impl Connections {
             replace(&self.settings_file(), DEFAULT_SETTINGS.as_bytes(), 0o644)?;
         }
         let Access { monitors, user, key, pool: _ } = access;
-        let (settings, monitors) = (fs::read_to_string(self.settings_file())?, monitors.join(","));
-        let config = format!("{settings}\n[client.{user}]\nmon_host = {monitors}\nkey = {key}\n{CLONE_SETTINGS}\n");
+        let (settings, monitors) = (fs::read_to_string(self.settings_file())?, monitor_list(monitors));
+        let config = format!("{settings}\n[client.{user}]\nmon_host = {monitors}\nkey = {key}\n{OWN_SETTINGS}\n");
         replace(&self.config_file(pool), config.as_bytes(), 0o600)?;
         replace(&self.access_file(pool), &serde_json::to_vec(access)?, 0o600)
     }
@@ -165,6 +167,15 @@ impl Connections {
     fn lock(&self) -> MutexGuard<'_, HashMap<Uid, Arc<Connection>>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Ceph would try both protocols at an unusual port, and wait for the wrong one instead of reporting a rejected key.
+fn monitor_list(monitors: &[String]) -> String {
+    let with_protocol = |monitor: &String| match monitor.parse::<SocketAddr>() {
+        Ok(address) if address.port() != OLD_PROTOCOL_PORT => format!("v2:{address}"),
+        _ => monitor.clone(),
+    };
+    monitors.iter().map(with_protocol).collect::<Vec<_>>().join(",")
 }
 
 fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {

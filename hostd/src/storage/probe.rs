@@ -17,7 +17,7 @@ use super::tasks::Tasks;
 use super::{HostStorage, lock};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Claiming a bucket takes a dozen requests, one after the other. The leader waits 15 s.
+/// Claiming a bucket takes a dozen requests in turn, and the first use of Ceph loads its libraries. The leader waits 15 s.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the answer of an S3 store counts, because each request may cost money.
 const S3_PROBE_INTERVAL: Duration = Duration::from_secs(60);
@@ -34,8 +34,9 @@ impl Tasks {
         let last =
             Arc::clone(&lock(&self.known_pools).entry(pool).or_insert_with(|| (probe.pool.clone(), Arc::default())).1);
         let claims_bucket = probe.may_initialise && matches!(probe.pool.kind, PoolKind::S3 { .. });
+        let meets_ceph = matches!(probe.pool.kind, PoolKind::Rbd(_)) && !self.ceph_connections().knows(pool);
         let storage = Arc::clone(&self.storage);
-        let answer = timeout(if claims_bucket { CLAIM_TIMEOUT } else { PROBE_TIMEOUT }, async {
+        let answer = timeout(if claims_bucket || meets_ceph { CLAIM_TIMEOUT } else { PROBE_TIMEOUT }, async {
             let mut last = last.lock_owned().await;
             spawn_blocking(move || {
                 if let (PoolKind::S3 { .. }, Some((request, time, state))) = (&probe.pool.kind, &*last)
@@ -99,7 +100,10 @@ impl HostStorage {
 pub(super) fn no_answer_text(pool: &PoolRef) -> String {
     if let PoolKind::Rbd(ceph) = &pool.kind {
         let monitors = ceph.monitors.join(", ");
-        return format!("pool {} does not answer; check Ceph's monitors at {monitors}, and its disks", pool.name);
+        return format!(
+            "pool {} does not answer; check Ceph's monitors at {monitors}, its disks, and the key",
+            pool.name
+        );
     }
     format!("pool {} does not answer; check its server or its disks", pool.name)
 }

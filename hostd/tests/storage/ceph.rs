@@ -21,9 +21,10 @@ fn pool_in(ceph: &Ceph, name: &str) -> PoolRef {
 /// Asks again while the probe is still at work, as the leader does.
 async fn probe(host: &Host, probe: PoolProbe, keyring: &str) -> String {
     let probe = PoolProbe { secret: Some(UserData(keyring.into())), ..probe };
+    let started = std::time::Instant::now();
     loop {
         let state = format!("{:?}", Arc::clone(&host.tasks).probe_pool(probe.clone()).await);
-        if !state.contains("pool test does not answer") {
+        if !state.contains("pool test does not answer") || started.elapsed().as_secs() > 30 {
             return state;
         }
     }
