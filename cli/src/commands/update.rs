@@ -6,11 +6,13 @@ use berth_proto::v1;
 use berth_proto::v1::RolloutAction;
 use berth_proto::v1::update_service_client::UpdateServiceClient;
 use berth_view::update::{RolloutPlanView, RolloutView, UpdateSettingsView, UpdatesView};
+use serde::Serialize;
 
 use super::confirm::confirm;
 use super::follow::until_interrupted;
 use super::request::{plain_write, send};
 use super::{Session, require_field};
+use crate::args::Output;
 use crate::args::common::FollowArgs;
 use crate::args::update::{RequestArgs, SettingsArgs, StartArgs, Verb};
 use crate::client::{Attempt, Channel, Client, MAX_RESPONSE_BYTES, RequestKind};
@@ -37,16 +39,18 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
             if wait {
                 answer = follow(session, answer, None).await?;
             }
-            let updates = print_status(session, answer)?;
-            updates.rollout.as_ref().filter(|_| wait).map_or(Ok(()), check_done)?;
+            let updates = UpdatesView::from(answer);
+            let outcome = updates.rollout.as_ref().filter(|_| wait).map_or(Ok(()), check_done);
+            print_outcome(session, &updates, render::update::status(&updates, session.style()), outcome)?;
         }
         Verb::Check => {
-            let answer = configure(session, v1::UpdateSettings::default(), None).await?;
-            let updates = print_status(session, answer)?;
-            if updates.settings.source.is_empty() {
-                check_source("no source of updates is set")?;
-            }
-            check_source(&updates.problem)?;
+            let updates = UpdatesView::from(configure(session, v1::UpdateSettings::default(), None).await?);
+            print_outcome(
+                session,
+                &updates,
+                render::update::status(&updates, session.style()),
+                check_source(&updates),
+            )?;
         }
         Verb::Settings(args) => settings(session, args).await?,
         Verb::Start(args) => start(session, args).await?,
@@ -69,10 +73,17 @@ async fn get(session: &mut Session<'_>) -> Result<v1::UpdatesAnswer, Failure> {
     send!(session, &RequestKind::Read, service_client, get_updates, request)
 }
 
-fn print_status(session: &mut Session<'_>, answer: v1::UpdatesAnswer) -> Result<UpdatesView, Failure> {
-    let updates = UpdatesView::from(answer);
-    session.print(&updates, |style| render::update::status(&updates, style))?;
-    Ok(updates)
+/// Programs get the object also after a failure; for people, the error says it all.
+fn print_outcome(
+    session: &mut Session<'_>,
+    object: &impl Serialize,
+    text: String,
+    outcome: Result<(), Failure>,
+) -> Result<(), Failure> {
+    if outcome.is_ok() || session.global.output != Output::Table {
+        session.print(object, |_| text)?;
+    }
+    outcome
 }
 
 async fn settings(session: &mut Session<'_>, args: SettingsArgs) -> Result<(), Failure> {
@@ -117,7 +128,8 @@ async fn configure(
     Ok(answer)
 }
 
-fn check_source(problem: &str) -> Result<(), Failure> {
+fn check_source(updates: &UpdatesView) -> Result<(), Failure> {
+    let problem = if updates.settings.source.is_empty() { "no source of updates is set" } else { &updates.problem };
     if problem.is_empty() {
         return Ok(());
     }
@@ -177,8 +189,8 @@ async fn report(
         answer = follow(session, answer, waiting.wait_timeout).await?;
     }
     let rollout = RolloutView::from(require_field(answer.rollout, "rollout")?);
-    session.print(&rollout, |_| format!("{}\n", render::update::summary(&rollout)))?;
-    if waiting.is_some() { check_done(&rollout) } else { Ok(()) }
+    let outcome = if waiting.is_some() { check_done(&rollout) } else { Ok(()) };
+    print_outcome(session, &rollout, render::update::summary(&rollout) + "\n", outcome)
 }
 
 /// Returns when the rollout no longer runs.

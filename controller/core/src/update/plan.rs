@@ -114,6 +114,7 @@ fn list_machines(view: &Cluster, survey: &Survey, release: Option<&Release>) -> 
             machines.push(describe(name.clone(), None, Some(name)));
         }
     }
+    machines.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(machines)
 }
 
@@ -123,7 +124,7 @@ fn assign_batches(view: &Cluster, survey: &Survey, machines: &mut [PlannedMachin
     };
     machines.sort_by_cached_key(|machine| {
         let controller = machine.controller.as_ref().and_then(|name| survey.controller(name));
-        (controller.is_none(), controller.is_some_and(|one| one.is_leader), domain_of(machine), machine.name.clone())
+        (controller.is_none(), controller.is_some_and(|one| one.is_leader), domain_of(machine))
     });
     let size = match view.updates.spec().batch_size {
         0 => (view.hosts.len() / 10).clamp(1, MAX_DEFAULT_BATCH),
