@@ -14,7 +14,7 @@ const DOMAIN: &str = "<domain><name>Old</name><memory unit='MiB'>64</memory><dev
 async fn vm_keeps_its_disks_through_import_and_export() {
     let world = &World::up(1).await;
     let dir = world.lab().state_dir();
-    let import = |file: &str| format!("vm import {} --performance standard", dir.join(file).display());
+    let import = |file: &str| format!("vm import {} --performance density", dir.join(file).display());
     std::fs::write(dir.join("old.xml"), DOMAIN).unwrap();
     shell(dir, "head -c 100K /dev/urandom >data.raw; truncate -s 16M data.raw; echo damaged >boot.qcow2");
     assert_refused(world, &import("old.xml"), "BE-6040", "boot.qcow2").await;
@@ -32,6 +32,6 @@ async fn vm_keeps_its_disks_through_import_and_export() {
     berth(world, &format!("{} --name new --new-macs", import("old.ova"))).await;
     assert_eq!(berth_json(world, "vm show new").await["spec"]["guest"], old["spec"]["guest"]);
     berth(world, "image create base-1.0 --from-volume vm/new").await;
-    berth(world, "vm create third --image base-1.0 --cpus 1 --memory 64MiB --performance standard").await;
+    berth(world, "vm create third --image base-1.0 --cpus 1 --memory 64MiB --performance density").await;
     assert_eq!(berth_json(world, "snapshot list").await["items"], serde_json::json!([]));
 }
