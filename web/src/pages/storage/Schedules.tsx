@@ -85,7 +85,7 @@ function EditSchedule({ pool, schedule, onClose }: Closable & { pool: StoragePoo
         <TextField
           label="At (UTC)"
           required
-          hint="Weeks are counted from Sunday."
+          hint="Weekly backups are on Sundays."
           error={parseTime(values.at) === undefined && "Write a time from 00:00 to 23:59."}
           {...bind("at")}
         />
