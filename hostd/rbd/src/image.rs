@@ -220,17 +220,29 @@ impl Image<'_> {
 
     /// Address of the client that wrote last, unless it has closed the image.
     pub fn lock_owner(&self) -> Result<Option<String>> {
-        let (library, mut mode, mut owner, mut count) = (self.connection.library, 0, null(), 1);
-        // SAFETY: there is room for one owner, which is copied before it is freed.
-        unsafe {
-            let code = (library.rbd_lock_get_owners)(self.handle, &raw mut mode, &raw mut owner, &raw mut count);
-            if tolerate(Errno::ENOENT, self.check(code, "reading the lock of"))?.is_none() || count == 0 {
-                return Ok(None);
-            }
-            let address = copy_text(owner);
-            (library.rbd_lock_get_owners_cleanup)(&raw mut owner, count);
-            Ok(Some(address))
-        }
+        const TEXT_BYTES: usize = 4096;
+        let [mut tag, mut clients, mut cookies, mut addresses] = [[0; TEXT_BYTES]; 4];
+        let [mut tag_size, mut clients_size, mut cookies_size, mut addresses_size] = [TEXT_BYTES; 4];
+        let mut is_exclusive = 0;
+        // SAFETY: the image is open, and each buffer has the size that follows it.
+        let code = unsafe {
+            (self.connection.library.rbd_list_lockers)(
+                self.handle,
+                &raw mut is_exclusive,
+                tag.as_mut_ptr(),
+                &raw mut tag_size,
+                clients.as_mut_ptr(),
+                &raw mut clients_size,
+                cookies.as_mut_ptr(),
+                &raw mut cookies_size,
+                addresses.as_mut_ptr(),
+                &raw mut addresses_size,
+            )
+        };
+        let count =
+            self.check(code.try_into().expect("it is an error code or a small count"), "reading the lock of")?;
+        let first = addresses.split(|byte| *byte == 0).next().filter(|_| count > 0);
+        Ok(first.map(|address| String::from_utf8_lossy(address).into_owned()))
     }
 }
 

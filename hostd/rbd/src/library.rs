@@ -108,8 +108,9 @@ functions! {
     rbd_list_children3(Handle, *mut LinkedImage, *mut usize) -> c_int;
     rbd_watchers_list(Handle, *mut Watcher, *mut usize) -> c_int;
     rbd_watchers_list_cleanup(*mut Watcher, usize);
-    rbd_lock_get_owners(Handle, *mut c_int, *mut Text, *mut usize) -> c_int;
-    rbd_lock_get_owners_cleanup(*mut Text, usize);
+    rbd_list_lockers(
+        Handle, *mut c_int, *mut u8, *mut usize, *mut u8, *mut usize, *mut u8, *mut usize, *mut u8, *mut usize
+    ) -> isize;
 }
 
 /// A failure is not remembered, because the library may be installed later.
