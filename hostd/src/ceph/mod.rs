@@ -7,6 +7,7 @@
 pub(crate) mod booking;
 mod cluster;
 mod device;
+mod ids;
 mod member;
 mod osd;
 mod system;
@@ -63,11 +64,11 @@ fn answer(mut stream: UnixStream) -> Result<()> {
     stream.read_to_end(&mut bytes)?;
     let order = v1::HostCephOrder::decode_length_delimited(bytes.as_slice())?;
     let mut report = v1::HostCephReport::default();
-    if let Err(error) = execute(&order, &mut report) {
+    if let Err(error) = ids::with_uuids(order).and_then(|order| execute(&order, &mut report)) {
         report.problem = format!("{error:#}");
         tracing::warn!(error = report.problem, "cannot execute an order for Ceph");
     }
-    Ok(stream.write_all(&report.encode_length_delimited_to_vec())?)
+    Ok(stream.write_all(&ids::with_uids(report).encode_length_delimited_to_vec())?)
 }
 
 fn execute(order: &v1::HostCephOrder, report: &mut v1::HostCephReport) -> Result<()> {

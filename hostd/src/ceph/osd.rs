@@ -57,8 +57,6 @@ fn local() -> BTreeMap<String, u32> {
 pub(super) fn execute(order: &v1::HostCephOrder, report: &mut v1::HostCephReport) -> Result<()> {
     let present = local();
     let changing = order.new_disks.iter().map(|disk| &disk.uid).chain(&order.leaving_disks);
-    // They become parts of paths and of rules.
-    changing.clone().try_for_each(|uid| uid.parse::<berth_model::Uid>().map(drop))?;
     let own: Vec<&str> = present.keys().chain(changing).map(String::as_str).collect();
     for disk in &order.new_disks {
         let mut marked = Ok(());
