@@ -68,10 +68,15 @@ impl LibvirtBackend {
         }
     }
 
+    /// Whether a failed request has paused the guest. Needs no answer of its QEMU.
+    pub fn is_paused_by_disk(&self, vm: VmUid) -> Result<bool, BackendError> {
+        self.run_on_disks(vm, "reading the state of", is_paused_by_disk)
+    }
+
     /// The disk whose failed request has paused the guest.
     pub fn failed_disk(&self, vm: VmUid) -> Result<Option<(LiveDisk, DiskFaultCause)>, BackendError> {
         self.run_on_disks(vm, "reading the disk errors of", |domain| {
-            if domain.get_state()? != (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_IOERROR.cast_signed()) {
+            if !is_paused_by_disk(domain)? {
                 return Ok(None);
             }
             for disk in read_disks(domain)? {
@@ -164,6 +169,10 @@ impl LibvirtBackend {
             })
         })
     }
+}
+
+fn is_paused_by_disk(domain: &Domain) -> Result<bool, DomainAccessError> {
+    Ok(domain.get_state()? == (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_IOERROR.cast_signed()))
 }
 
 pub(crate) fn unexpected(error: impl std::fmt::Display) -> DomainAccessError {

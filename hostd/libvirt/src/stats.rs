@@ -67,13 +67,32 @@ const MAX_DEVICES_PER_KIND: u64 = 1024;
 
 impl LibvirtBackend {
     /// Resource usage of each running VM of this host. Takes at most `limit`. Domains are recognised by name only,
-    /// without a check of their metadata.
-    pub fn stats(&self, limit: Duration, detail: StatsDetail) -> Result<BTreeMap<VmUid, VmStats>, BackendError> {
+    /// without a check of their metadata. The QEMUs of `skipped` are not asked.
+    pub fn stats(
+        &self,
+        limit: Duration,
+        detail: StatsDetail,
+        skipped: Vec<VmUid>,
+    ) -> Result<BTreeMap<VmUid, VmStats>, BackendError> {
         let link = self.stats_connection();
         let inner = link.clone();
         link.call(limit, move |connection| {
-            let all = ffi::query_all_stats(connection, STATS_GROUPS)
-                .map_err(|error| inner.backend_error("StatsFailed", "reading VM statistics", &error))?;
+            let all = if skipped.is_empty() {
+                ffi::query_all_stats(connection, STATS_GROUPS)
+            } else {
+                let is_skipped = |domain: &Domain| {
+                    domain
+                        .get_name()
+                        .ok()
+                        .and_then(|name| metadata::vm_of_name(&name))
+                        .is_some_and(|vm| skipped.contains(&vm))
+                };
+                connection.list_all_domains(sys::VIR_CONNECT_LIST_DOMAINS_ACTIVE).and_then(|mut domains| {
+                    domains.retain(|domain| !is_skipped(domain));
+                    ffi::query_stats(&domains, STATS_GROUPS)
+                })
+            };
+            let all = all.map_err(|error| inner.backend_error("StatsFailed", "reading VM statistics", &error))?;
             let mut all: BTreeMap<_, _> = all.into_iter().filter_map(group_stats).collect();
             let until = Instant::now() + limit / 2;
             // Query only QEMU processes that have just answered, and stop after half of the time.

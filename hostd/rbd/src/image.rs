@@ -7,7 +7,7 @@ use std::ffi::{c_char, c_int, c_void};
 use std::ptr::{null, null_mut};
 
 use crate::library::{Handle, LinkedImage, SnapshotInfo, SnapshotSpec, Watcher, c_text, copy_text};
-use crate::{Connection, Errno, Result, tolerate};
+use crate::{Connection, Errno, Error, Result, tolerate};
 
 const LAYERING: u64 = 1;
 const EXCLUSIVE_LOCK: u64 = 4;
@@ -84,7 +84,19 @@ impl Connection {
         let text = c_text(name)?;
         // SAFETY: the pool is open, and the pointer is valid during the call.
         let code = unsafe { (self.library.rbd_remove)(self.pool, text.as_ptr()) };
-        tolerate(Errno::ENOENT, self.check(code, format_args!("removing the RBD image {name}"))).map(drop)
+        let removed = tolerate(Errno::ENOENT, self.check(code, format_args!("removing the RBD image {name}")))?;
+        // Ceph 16 also calls an image missing if it cannot move it to the trash.
+        if removed.is_none() && tolerate(Errno::ENOENT, self.inspect_image(name))?.is_some() {
+            return Err(Error::Unusable(format!(
+                "Ceph does not remove the RBD image {name}; check whether it is full"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Every removal needs the object of the trash, which a full pool could not create.
+    pub fn create_trash(&self) -> Result<()> {
+        self.write_at("rbd_trash", 0, &[])
     }
 
     /// For changes. This client is one of its watchers meanwhile.

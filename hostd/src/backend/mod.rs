@@ -448,10 +448,11 @@ fn check_devices_unused(devices: &[PciAddress], what: &impl Fn() -> String) -> R
 
 impl VmStatsSource for HostBackend {
     fn vm_stats(&self, limit: Duration, detail: StatsDetail) -> Result<BTreeMap<VmUid, VmStats>, BackendError> {
-        self.libvirt().stats(limit, detail)
+        self.libvirt().stats(limit, detail, self.storage.vms_waiting_for_ceph())
     }
 
     fn guest_stats(&self, limit: Duration, vms: Vec<VmUid>) -> Result<BTreeMap<VmUid, VmStats>, BackendError> {
-        self.libvirt().guest_stats(limit, vms)
+        let skipped = self.storage.vms_waiting_for_ceph();
+        self.libvirt().guest_stats(limit, vms.into_iter().filter(|vm| !skipped.contains(vm)).collect())
     }
 }

@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use berth_host::backend::BackendError;
+use berth_host::history::{DiskFault, DiskFaultCause};
 use berth_hoststorage::StorageError;
 use berth_hoststorage::disk::Disk;
 use berth_hoststorage::pool::rbd::{CephPool, Claim, disk_of_image};
 use berth_libvirt::block::LiveDisk;
 use berth_libvirt::{CephSource, DiskKind};
 use berth_model::storage::{CopyTask, PoolKind, PoolProbe, PoolRef, RbdPool};
-use berth_model::{Bytes, Stamp, Uid, VmUid};
+use berth_model::{Bytes, Stamp, Uid, VmUid, VolumeUid};
 use berth_rbd::{Access, Connections};
 use tokio::task::spawn_blocking;
 
@@ -26,12 +27,21 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(1);
 /// After a boot, the order to start a VM may come before the first probe. A round of probes takes up to this long.
 const KEY_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A disk in Ceph that a QEMU has open.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OpenDisk {
+    volume: VolumeUid,
+    pool: Uid,
+    id: Uid,
+}
+
 /// Notes the clients that a step could not note, or that an earlier daemon may not have.
 pub(crate) async fn note_remaining_clients(storage: Arc<HostStorage>) {
     loop {
         tokio::time::sleep(NOTE_INTERVAL).await;
         let running = lock(&storage.running_placements).clone();
         lock(&storage.noted_vms).retain(|vm, placement| running.get(vm) == Some(placement));
+        lock(&storage.ceph_disks).retain(|vm, _| running.contains_key(vm));
         if !storage.pools.ceph_connections().is_used() {
             continue;
         }
@@ -105,17 +115,50 @@ impl HostStorage {
 
     fn try_note_clients(&self, vm: VmUid, placement: Stamp) -> Result<bool> {
         let mut is_complete = true;
-        for (pool, disk) in self.live_disks(vm)?.iter().filter_map(place_in_ceph) {
-            is_complete &= self.pools.ceph(pool)?.note_clients(disk, &claim(vm, placement)?)?;
+        for OpenDisk { pool, id, .. } in self.read_ceph_disks(vm)? {
+            is_complete &=
+                !self.has_just_failed_probe(pool) && self.pools.ceph(pool)?.note_clients(id, &claim(vm, placement)?)?;
         }
         Ok(is_complete)
+    }
+
+    fn read_ceph_disks(&self, vm: VmUid) -> Result<Vec<OpenDisk>, BackendError> {
+        let disks: Vec<_> = self.live_disks(vm)?.iter().filter_map(place_in_ceph).collect();
+        lock(&self.ceph_disks).insert(vm, disks.clone());
+        Ok(disks)
+    }
+
+    /// The guests whose QEMU must not be asked about its disks. It would read from Ceph for the answer, and meanwhile libvirt
+    /// lets every scan of the host wait.
+    pub(crate) fn vms_waiting_for_ceph(&self) -> Vec<VmUid> {
+        let (guests, paused) = (lock(&self.ceph_disks).clone(), lock(&self.paused_vms).clone());
+        let waits = |vm, disk: &OpenDisk| paused.contains(vm) || self.has_just_failed_probe(disk.pool);
+        guests.iter().filter(|(vm, disks)| disks.iter().any(|disk| waits(*vm, disk))).map(|(vm, _)| *vm).collect()
+    }
+
+    /// What is wrong with Ceph for a guest that a failed request has paused. It does not ask QEMU, for the same reason, and
+    /// because QEMU cannot tell a full pool from a lost one.
+    pub(super) fn find_ceph_fault(&self, vm: VmUid) -> Option<DiskFault> {
+        if !self.pools.ceph_connections().is_used() || !self.libvirt.is_paused_by_disk(vm).ok()? {
+            return None;
+        }
+        self.read_ceph_disks(vm).ok()?.into_iter().find_map(|OpenDisk { volume, pool, id }| {
+            let is_lost =
+                self.has_just_failed_probe(pool) || self.pools.ceph(pool).and_then(|pool| pool.read_start(id)).is_err();
+            let cause = if is_lost {
+                DiskFaultCause::IoError
+            } else {
+                self.is_ceph_full(pool).then_some(DiskFaultCause::NoSpace)?
+            };
+            Some(DiskFault { volume, cause, may_retry: false })
+        })
     }
 
     fn live_disks(&self, vm: VmUid) -> Result<Vec<LiveDisk>, BackendError> {
         Ok(self.libvirt.live_domain(vm)?.map(|live| live.disks).unwrap_or_default())
     }
 
-    pub(super) fn is_ceph_full(&self, pool: Uid) -> bool {
+    fn is_ceph_full(&self, pool: Uid) -> bool {
         let space = self.pools.ceph(pool).and_then(|pool| pool.space());
         space.is_ok_and(|space| space.capacity > Bytes(0) && space.free == Bytes(0))
     }
@@ -131,10 +174,9 @@ impl HostStorage {
     }
 }
 
-/// The UIDs of its pool and of the disk.
-pub(super) fn place_in_ceph(disk: &LiveDisk) -> Option<(Uid, Uid)> {
+fn place_in_ceph(disk: &LiveDisk) -> Option<OpenDisk> {
     let DiskKind::Rbd(source) = &disk.kind else { return None };
-    Some((source.pool, disk_of_image(disk.path.file_name()?.to_str()?)?))
+    Some(OpenDisk { volume: disk.volume?, pool: source.pool, id: disk_of_image(disk.path.file_name()?.to_str()?)? })
 }
 
 fn claim(vm: VmUid, placement: Stamp) -> Result<Claim, StorageError> {

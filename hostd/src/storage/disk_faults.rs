@@ -9,10 +9,10 @@ use std::time::Duration;
 use berth_host::agent::Input;
 use berth_host::history::{DiskFault, DiskFaultCause};
 use berth_hoststorage::pool::{free_space_for, is_readable};
+use berth_libvirt::DiskKind;
 use berth_model::{Bytes, VmUid};
 use tokio::task::spawn_blocking;
 
-use super::ceph::place_in_ceph;
 use super::{HostStorage, lock};
 use crate::driver::Handle;
 
@@ -38,21 +38,13 @@ pub(crate) async fn watch(storage: Arc<HostStorage>, handle: Handle) {
 }
 
 fn find_fault(storage: &HostStorage, vm: VmUid, check: u32) -> Option<DiskFault> {
-    let (disk, cause) = storage.libvirt.failed_disk(vm).ok()??;
-    if let Some((pool, id)) = place_in_ceph(&disk) {
-        // Each question would take its whole timeout, and the other guests would wait for that.
-        if storage.has_just_failed_probe(pool) {
-            return Some(DiskFault { volume: disk.volume?, cause: DiskFaultCause::IoError, may_retry: false });
-        }
-        // QEMU sees a timeout in either case.
-        let is_full = storage.is_ceph_full(pool);
-        let cause = if is_full { DiskFaultCause::NoSpace } else { DiskFaultCause::IoError };
-        let may_retry = !is_full
-            && check.is_multiple_of(CHECKS_PER_TRY_AFTER_ERROR)
-            && storage.pools.ceph(pool).and_then(|pool| pool.read_start(id)).is_ok();
-        return Some(DiskFault { volume: disk.volume?, cause, may_retry });
+    if let Some(fault) = storage.find_ceph_fault(vm) {
+        return Some(fault);
     }
+    let (disk, cause) = storage.libvirt.failed_disk(vm).ok()??;
     let may_retry = match cause {
+        // Ceph has just been found to work.
+        _ if matches!(disk.kind, DiskKind::Rbd(_)) => check.is_multiple_of(CHECKS_PER_TRY_AFTER_ERROR),
         DiskFaultCause::NoSpace => {
             free_space_for(&disk.path).ok().flatten().map_or(check == 0, |free| free >= MIN_FREE)
         }

@@ -83,6 +83,8 @@ pub struct HostStorage {
     running_placements: Mutex<HashMap<VmUid, Stamp>>,
     /// Those whose clients of Ceph are noted.
     noted_vms: Mutex<HashMap<VmUid, Stamp>>,
+    /// The disks in Ceph of those guests.
+    ceph_disks: Mutex<HashMap<VmUid, Vec<ceph::OpenDisk>>>,
     /// By disk, while its firmware state is being saved.
     firmware_writers: Mutex<HashMap<Uid, Arc<Mutex<()>>>>,
     tpm_root: PathBuf,
@@ -107,6 +109,7 @@ impl HostStorage {
             guest_states: Mutex::default(),
             running_placements: Mutex::default(),
             noted_vms: Mutex::default(),
+            ceph_disks: Mutex::default(),
             firmware_writers: Mutex::default(),
             tpm_root: firmware::TPM_DIR.into(),
         })

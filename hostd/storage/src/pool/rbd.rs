@@ -54,7 +54,10 @@ impl CephPool {
         let marker = format!("berth-pool-{}", self.uid);
         match self.connection.read(&marker, 0, 1)? {
             Some(_) => Ok(()),
-            None if probe.may_initialise => Ok(self.connection.write(&marker, b"\n")?),
+            None if probe.may_initialise => {
+                self.connection.create_trash()?;
+                Ok(self.connection.write(&marker, b"\n")?)
+            }
             None => Err(StorageError::Pool(format!(
                 "the Ceph pool {} has no marker {marker}; check that the monitors are those of the right Ceph",
                 self.access().pool

@@ -64,7 +64,7 @@ async fn guest_is_paused_while_ceph_is_away() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn guest_is_paused_while_its_pool_is_full() {
+async fn guest_is_paused_while_ceph_is_full() {
     let world = &World::up(1).await;
     let ceph = create_pool(world).await;
     let db = start_guest(world).await;
