@@ -6,6 +6,7 @@ import { GuestClusterService } from "../src/gen/berth/v1/guest_cluster_pb";
 import { confirm, field } from "./support/actions";
 import { launch, logIn } from "./support/browser";
 import type { Cluster } from "./support/cluster";
+import { hostName } from "./support/seed";
 import { startShowcase } from "./support/showcase";
 import { settle, visit } from "./support/tour";
 
@@ -36,6 +37,7 @@ const FORMS: [string, string, Record<string, string>?][] = [
   ["/pools/archive", "Create schedule", { Name: "nightly", "Keep daily": "7" }],
   ["/pools/archive", "nightly > Change…", { Every: "6h" }],
   ["/pools/archive", "nightly > Delete…"],
+  ["/ceph", "Set up Ceph", { "Hosts of the monitors": [1, 2, 3].map(hostName).join(", ") }],
   ["/storage-classes", "Create class", { Name: "extra", Pool: "local" }],
   ["/storage-classes", "extra > Delete…"],
   ["/networks", "Create network", { Name: "extra" }],
