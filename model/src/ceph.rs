@@ -80,7 +80,7 @@ pub enum CephDiskState {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CephDisk {
-    /// Also the UUID of its partition and of its OSD.
+    /// The UUID of its partition and of its OSD is made from it.
     pub uid: Uid,
     /// While the disk is being removed, this host may no longer exist.
     pub host: HostUid,
@@ -121,7 +121,7 @@ pub struct CephHealth {
     pub used: Bytes,
 }
 
-/// A cluster has at most one. Its UID is Ceph's `fsid`.
+/// A cluster has at most one. Ceph's `fsid` is made from its UID.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ceph {
     pub meta: Meta,

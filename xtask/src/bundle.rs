@@ -63,7 +63,8 @@ fn create_repository(dir: &Path, release: &str, packages: &[PathBuf]) -> Result<
     fs::create_dir(dir)?;
     // An upgraded library can need the same version of a package that every system has, as libsystemd0 does of systemd.
     let mut relations =
-        "?essential, ?priority(required), ?priority(important), openssl, systemd-resolved, systemd-timesyncd"
+        "?essential, ?priority(required), ?priority(important), openssl, systemd-resolved, systemd-timesyncd, \
+         ceph-mgr, ceph-mon, ceph-osd, fdisk"
             .to_owned();
     for package in packages {
         fs::copy(package, dir.join(package.file_name().context("a package has a name")?))?;

@@ -87,7 +87,7 @@ pub(super) async fn run(mut session: Session<'_>, verb: CephVerb) -> Result<Exit
         let mut progress = Progress::new(session.printer);
         let following = follow(&mut session.client, &mut progress, &goal, ceph);
         let hint = format!("'{STATUS_COMMAND}' shows how far it is");
-        ceph = until_interrupted(following, change.waiting.wait_timeout, "the change of Ceph", hint).await?;
+        ceph = until_interrupted(following, change.waiting.wait_timeout, "change Ceph", hint).await?;
     }
     match goal.state(&ceph) {
         GoalState::Refused(reason) => Err(Failure::failed(single_line(reason)).code("BE-6150")),

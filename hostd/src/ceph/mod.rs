@@ -32,16 +32,17 @@ const READY: u8 = 1;
 /// Has the helper execute an order.
 pub(crate) async fn relay(config: &Config, order: &v1::HostCephOrder) -> Result<v1::HostCephReport> {
     let path = config.run_dir.join("ceph.sock");
+    let connected = tokio::net::UnixStream::connect(&path).await;
+    let mut stream = connected.context("cannot reach berth-ceph.socket, which the package berth-hostd brings")?;
     let exchange = async {
-        let mut stream = tokio::net::UnixStream::connect(&path).await?;
         stream.read_u8().await?;
         stream.write_all(&order.encode_length_delimited_to_vec()).await?;
         stream.shutdown().await?;
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer).await?;
-        v1::HostCephReport::decode_length_delimited(answer.as_slice()).context("it has ended early")
+        anyhow::Ok(v1::HostCephReport::decode_length_delimited(answer.as_slice())?)
     };
-    exchange.await.context("berth-ceph.socket does not answer, which needs systemd and the package berth-hostd")
+    exchange.await.ok().context("berth-ceph.service has ended without an answer, and is asked again")
 }
 
 /// Runs the helper, whose standard input is its listening socket. It executes one order at a time.

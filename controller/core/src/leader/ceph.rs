@@ -97,7 +97,9 @@ impl Duty for CephOrders {
 impl CephOrders {
     fn record(&mut self, mut exchange: Exchange, mut report: CephReport, step: &mut Step<'_, Event>) {
         let (order, host) = (&exchange.order, exchange.order.member.host);
+        // The call to a dead host fails minutes after another one has taken over.
         if order.cluster_work.is_some()
+            && alive_host(step.view, &order.member).is_some()
             && report.health.get_or_insert_with(CephHealth::default).level == HealthLevel::Unknown
         {
             self.turn += 1;
