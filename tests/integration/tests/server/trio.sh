@@ -33,3 +33,6 @@ execute_commands() {
         echo $status > "/shared/status-$number"
     done
 }
+
+# Ceph measures each new disk, which takes emulated CPUs many minutes.
+echo CEPH_ARGS=--osd-mclock-skip-benchmark=true >> /etc/default/ceph
