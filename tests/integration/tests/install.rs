@@ -208,6 +208,12 @@ fn vm_on_ceph_survives_its_server() {
 }
 
 #[test]
+fn pool_in_ceph_works_under_systemd() {
+    let script = [PREPARATION, &first_cluster()[..4].concat(), include_str!("server/rbd.sh")].concat();
+    run_on_server("server-13", &script, &packages());
+}
+
+#[test]
 fn pools_and_imports_work_under_systemd() {
     let script =
         [PREPARATION, &first_cluster()[..4].concat(), STORAGE_PREPARATION, &allow_block_devices(), STORAGE_CHECKS]

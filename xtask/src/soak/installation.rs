@@ -35,6 +35,7 @@ pub(super) fn server_phases() -> Vec<Phase> {
     vec![
         Phase::new("packages", Program::Ours("xtask"), &package),
         tests("Debian 13", "every_feature_works_on_server_13"),
+        tests("a pool in Ceph", "pool_in_ceph_works_under_systemd"),
         tests("Debian 12", "every_feature_works_on_server_12"),
         tests("migration", "guests_migrate_between_two_servers"),
         tests("failover", "hung_server_is_reset"),
