@@ -47,7 +47,7 @@ const OPTIONS: &[(&str, &[&str])] = &[
     ("taints", &["taint"]),
     ("iops_limit", &["iops"]),
     ("bandwidth_limit_bytes", &["bandwidth"]),
-    ("location", &["path", "thin-pool", "url"]),
+    ("location", &["path", "thin-pool", "ceph-pool", "url"]),
     ("urls", &["url"]),
     ("host_wishes", &["prefer-hosts"]),
     ("tolerations", &["tolerate"]),

@@ -50,6 +50,11 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
                 migration::require_support(&mut session).await?;
             }
             let (write, kind) = object_write(&object, check_command(&object.name));
+            let remark = if monitors.is_empty() {
+                String::new()
+            } else {
+                format!("; '{}' shows whether hosts reach these monitors", check_command(&object.name))
+            };
             let request = v1::UpdatePoolRequest {
                 write,
                 name: object.name,
@@ -60,7 +65,7 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
                 ..Default::default()
             };
             let pool = from_answer(send!(session, &kind, service_client, update_pool, request)?)?;
-            session.print(&pool, |_| format!("updated pool {}\n", pool.metadata.name))?;
+            session.print(&pool, |_| format!("updated pool {}{remark}\n", pool.metadata.name))?;
         }
         Verb::Key { name } => {
             let request = v1::GetPoolRequest { consistency: session.consistency(), name };

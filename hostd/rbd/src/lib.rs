@@ -43,7 +43,9 @@ fn explain(errno: Errno) -> &'static str {
         Errno::ETIMEDOUT => "Ceph does not answer; check its monitors and disks with 'ceph status'",
         Errno::ENOSPC => "Ceph is full; delete disks or add space",
         Errno::EDQUOT => "the Ceph pool is full; delete disks or raise its quota",
-        Errno::EPERM | Errno::EACCES => "Ceph does not permit it; give the user 'profile rbd' for mon and osd",
+        Errno::EPERM | Errno::EACCES => {
+            "Ceph does not permit it; give the user 'profile rbd' for mon, and for osd with this pool"
+        }
         Errno::ESHUTDOWN => "Ceph has blocklisted this client; the next attempt uses a new one",
         other => other.desc(),
     }

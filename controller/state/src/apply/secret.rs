@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use berth_model::project::{QuotaResource, Usage};
 use berth_model::secret::Secret;
+use berth_model::storage::{Pool, PoolKind};
 use berth_model::{Bytes, Meta, Name, Sealed, Timestamp, Uid};
 
 use super::check_revision;
@@ -90,6 +91,13 @@ pub(super) fn delete(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     find_secret(cluster, project, name, expect)?;
+    // Without it, no VM of the pool could start or fail over.
+    let needs_it = |pool: &&Pool| matches!(&pool.spec.kind, PoolKind::Rbd(ceph) if ceph.secret.project == *project && ceph.secret.name == *name);
+    if let Some(pool) = cluster.pools().find(needs_it) {
+        return Err(Rejection::StorageRefused {
+            reason: format!("secret {name} has the key of pool {}", pool.meta.name),
+        });
+    }
     if let Some(before) = cluster.secrets.remove(&(project.clone(), name.clone())) {
         let revision = cluster.next_revision();
         changes.push(Change { revision, object: ObjectVersions::Secret { before: Some(before), after: None } });

@@ -45,6 +45,7 @@ async fn guest_keeps_its_data_through_every_job() {
     let outside = create_shared_pool(world, "outside", "shared-directory").await;
     let db = start_guest(world).await;
     assert!(berth(world, "pool show shared").await.contains("HEALTH_"));
+    super::assert_refused(world, "secret delete ceph", "BE-2032", "has the key of pool shared").await;
     let shown = berth(world, "vm show db --output json").await;
     assert!(!shown.contains("QEMU has no disk") && !shown.contains("of disk vd"), "{shown}");
 
