@@ -30,6 +30,7 @@ fn kind_of(path: &str) -> Option<Kind> {
         "storageclass" => Kind("a storage class", "storage classes"),
         "migration" => Kind("a migration", "migrations"),
         "drain" => Kind("a drained host", "drained hosts"),
+        "rollout-machine" => Kind("a machine", "machines"),
         "migration policy" | "migration-policy" => Kind("a migration policy", "migration policies"),
         "budget" => Kind("a disruption budget", "disruption budgets"),
         "kube" => Kind("a guest cluster", "guest clusters"),
