@@ -271,7 +271,8 @@ mod tests {
             ("block", "", &["/dev/sdb"], "device"),
             ("s3", "https://s3.example/", &[], "spec.location"),
             ("s3", "https://s3.example/bucket", &[], "spec.secret"),
-            ("rbd", "", &[], "spec.kind"),
+            ("rbd", "a/b", &[], "spec.location"),
+            ("tape", "", &[], "spec.kind"),
         ] {
             let message = admit(kind, location, devices).unwrap_err();
             assert!(message.starts_with(expected), "{kind} {location}: {message}");

@@ -97,7 +97,7 @@ fn chosen_protection_is_refused_with_its_cause() {
         (request("", Some(On)), "cannot be protected: its volume vm/web is in the local pool local"),
         (with_preference("fast", "ha"), "as preference ha demands: its volume vm/web is in the local pool fast"),
         (CreateVm { disks: vec![disk("data-2")], ..request("", Some(Disposable)) }, "data-2 is in the local pool fast"),
-        (with_uefi(request("san", Some(On))), "need a boot disk in a shared directory"),
+        (with_uefi(request("san", Some(On))), "need a boot disk in a shared directory or in Ceph"),
         (kept, "is retained or has no image any more"),
     ] {
         let error = create_in(&mut world(Off), &request).unwrap_err();
