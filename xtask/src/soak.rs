@@ -206,7 +206,11 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
                 Program::Release("berth-sim"),
                 &format!("histories --scope failover --first {seed} --histories {histories}"),
             );
-let rollout = Phase::new("a rollout over 1,000 hosts", Program::Release("berth-sim"), &format!("rollout --seed {seed}"));
+            let rollout = Phase::new(
+                "a rollout over 1,000 hosts",
+                Program::Release("berth-sim"),
+                &format!("rollout --seed {seed}"),
+            );
             let guest_clusters = Phase::new(
                 "guest clusters with every fault at every step",
                 Program::Release("berth-sim"),
@@ -248,8 +252,8 @@ let rollout = Phase::new("a rollout over 1,000 hosts", Program::Release("berth-s
             Phase::integration_tests("killed daemon", "test(each_job_survives_daemon)"),
             Phase::integration_tests("killed leader", "test(each_job_survives_leader)"),
             Phase::integration_tests("killed converter", "test(each_job_survives_converter)"),
-Phase::integration_tests("failing Ceph", "test(/^storage::ceph::soak::/)"),
-Phase::integration_tests("kills with Ceph", "test(jobs_in_ceph_survive)"),
+            Phase::integration_tests("failing Ceph", "test(/^storage::ceph::soak::/)"),
+            Phase::integration_tests("kills with Ceph", "test(jobs_in_ceph_survive)"),
             Phase::tests("LVM, LUN and NFS", "binary_id(berth-hostd::storage) and test(/^metal::/)".into()),
             Phase::integration_tests("under systemd", "test(pools_and_imports_work_under_systemd)"),
         ],
@@ -271,7 +275,7 @@ Phase::integration_tests("kills with Ceph", "test(jobs_in_ceph_survive)"),
             Phase::integration_tests("killed libvirtd", "test(migration_survives_libvirtd)"),
             Phase::integration_tests("killed QEMU", "test(migration_survives_qemu)"),
             Phase::integration_tests("lost leader or link", "test(migration_survives_lost_leader)"),
-Phase::integration_tests("replaced QEMU", "test(vm_leaves_a_qemu)"),
+            Phase::integration_tests("replaced QEMU", "test(vm_leaves_a_qemu)"),
         ],
         Part::Failover => failover_phases(),
         Part::Install => installation::package_phases(),
@@ -481,7 +485,8 @@ mod tests {
                 "7 histories from seed 10005",
                 "2002 histories of migrations",
                 "10007 histories of failover",
-                "guest clusters with every fault at every step"
+                "guest clusters with every fault at every step",
+                "a rollout over 1,000 hosts",
             ]
         );
         assert!(
