@@ -28,7 +28,8 @@ ceph-mon --mkfs -i a --monmap monmap
 ceph-mon -f -i a > mon.log 2>&1 &
 ceph osd new "$uuid"
 ceph-osd -i 0 --mkfs --osd-uuid "$uuid"
-ceph-osd -f -i 0 > osd.log 2>&1 &
+# Debian 13 looks for the code of RBD relative to the root directory.
+env --chdir=/ ceph-osd -f -i 0 > osd.log 2>&1 &
 ceph osd pool create vms 2
 rbd pool init vms
 
