@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_model::failover::KeeperStatus;
 use berth_model::host::{Host, Liveness};
 use berth_model::storage::{Pool, PoolKind, PoolOnHost, PoolProbe, ShareProof};
 use berth_model::{Bytes, HostUid, Uid};
@@ -35,7 +36,9 @@ fn is_shared_directory(pool: &Pool) -> bool {
 
 /// A host of release 0.2 would reject a whole request that names a pool in Ceph.
 fn knows_kind(host: &Host, pool: &Pool) -> bool {
-    !matches!(pool.spec.kind, PoolKind::Rbd(_)) || host.inventory.machines.can_migrate()
+    // A restarted daemon reports its machines late. Left out meanwhile, the pool would lose its key, which the keeper needs.
+    let has_keeper = host.failover.keeper != KeeperStatus::Missing;
+    !matches!(pool.spec.kind, PoolKind::Rbd(_)) || has_keeper || host.inventory.machines.can_migrate()
 }
 
 impl ProbeRound {
