@@ -48,9 +48,9 @@ mod tests {
 
     #[test]
     fn uuid_is_fixed_and_leads_back_to_its_uid() {
-        let (uid, uuid) = ("z0000000000000000001", "be7ce00f-8000-0000-0000-000000000001");
-        assert_eq!(to_uuid(uid).unwrap(), uuid);
-        assert_eq!(to_uid(uuid).unwrap(), uid);
+        let (uid, in_ceph) = ("z0000000000000000001", "be7ce00f-8000-0000-0000-000000000001");
+        assert_eq!(to_uuid(uid).unwrap(), in_ceph);
+        assert_eq!(to_uid(in_ceph).unwrap(), uid);
         assert_eq!(to_uid("d7642497-1579-4a84-827e-5043ced21ec9"), None);
     }
 }

@@ -91,7 +91,7 @@ fn execute(order: &v1::HostCephOrder, report: &mut v1::HostCephReport) -> Result
     member::configure(order, member, address)?;
     // A failure of one part must not hide the others.
     let monitor = if member.monitor { member::start_monitor_and_manager(order, &member.host) } else { Ok(()) };
-    let disks = osd::execute(order, report);
+    osd::execute(order, report);
     let cluster = order.cluster_work.as_ref().map_or(Ok(()), |work| cluster::execute(order, work, report));
-    monitor.and(disks).and(cluster)
+    monitor.and(cluster)
 }

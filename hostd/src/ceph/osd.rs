@@ -54,7 +54,7 @@ fn local() -> BTreeMap<String, u32> {
     entries.filter_map(read).collect()
 }
 
-pub(super) fn execute(order: &v1::HostCephOrder, report: &mut v1::HostCephReport) -> Result<()> {
+pub(super) fn execute(order: &v1::HostCephOrder, report: &mut v1::HostCephReport) {
     let present = local();
     let changing = order.new_disks.iter().map(|disk| &disk.uid).chain(&order.leaving_disks);
     let own: Vec<&str> = present.keys().chain(changing).map(String::as_str).collect();
@@ -83,7 +83,6 @@ pub(super) fn execute(order: &v1::HostCephOrder, report: &mut v1::HostCephReport
         let (device, size_bytes) = device::disk_of(&uid).unwrap_or_default();
         report.added_disks.insert(uid, v1::HostCephAddedDisk { osd, device, size_bytes });
     }
-    Ok(())
 }
 
 fn add(disk: &v1::HostCephNewDisk) -> Result<()> {

@@ -52,8 +52,8 @@ fn install_release(site: &Site) -> [Machine; 3] {
 
 fn start_guest(site: &Site) {
     fs::write(site.path("user-data"), USER_DATA).unwrap();
-    let size = "--cpus 1 --memory 128MiB --performance standard";
-    berth(site, &format!("vm create web --image tiny {size} --user-data user-data --wait-timeout 15m"));
+    let options = "--cpus 1 --memory 128MiB --performance standard";
+    berth(site, &format!("vm create web --image tiny {options} --user-data user-data --wait-timeout 15m"));
     berth(site, &format!("address pool create outside --range {GUEST_ADDRESS}/32"));
     berth(site, "address attach web");
 }
