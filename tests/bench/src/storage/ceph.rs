@@ -23,6 +23,8 @@ const POOL_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) async fn measure(cluster: &RealCluster, guest: &Path, rounds: u32, report: &mut Report) -> Result<()> {
     let ceph = Ceph::up(&cluster.folder().join("ceph"), cluster.lab().machine_address())?;
     create_pool(cluster, &ceph).await?;
+    // The VM whose disk is measured keeps its CPUs while it is stopped.
+    cluster.share_cpus(4).await?;
     // Its VM also brings the image into the pool, and keeps it there.
     let (xml_file, console) = (cluster.folder().join("ceph.xml"), cluster.folder().join("console.log"));
     let xml = disk::definition(cluster, guest, &console, POOL).await?;
