@@ -23,12 +23,14 @@ const POOL_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) async fn measure(cluster: &RealCluster, guest: &Path, rounds: u32, report: &mut Report) -> Result<()> {
     let ceph = Ceph::up(&cluster.folder().join("ceph"), cluster.lab().machine_address())?;
     create_pool(cluster, &ceph).await?;
-    // The VM whose disk is measured keeps its CPUs while it is stopped.
-    cluster.share_cpus(4).await?;
     // Its VM also brings the image into the pool, and keeps it there.
     let (xml_file, console) = (cluster.folder().join("ceph.xml"), cluster.folder().join("console.log"));
     let xml = disk::definition(cluster, guest, &console, POOL).await?;
     fs::write(&xml_file, &xml)?;
+    // Even while it is stopped, the VM would leave no CPU for the clones.
+    let spec = Some(v1::VmSpec { cpus: Some(1), ..Default::default() });
+    let shrink = v1::UpdateVmRequest { write: Some(load::write()), name: "disk".into(), spec, ..Default::default() };
+    cluster.vms().update_vm(shrink).await?;
     let images = ceph.run("rbd ls vms")?;
     let (bases, disks): (Vec<_>, Vec<_>) = images.lines().partition(|name| name.starts_with("berth-image-"));
     let (base, image) = bases.first().zip(disks.first()).context("the pool lacks the disk or its image")?;
