@@ -29,7 +29,13 @@ pub(super) async fn measure(cluster: &RealCluster, guest: &Path, rounds: u32, re
     fs::write(&xml_file, &xml)?;
     // Even while it is stopped, the VM would leave no CPU for the clones.
     let spec = Some(v1::VmSpec { cpus: Some(1), ..Default::default() });
-    let shrink = v1::UpdateVmRequest { write: Some(load::write()), name: "disk".into(), spec, ..Default::default() };
+    let shrink = v1::UpdateVmRequest {
+        write: Some(load::write()),
+        name: "disk".into(),
+        spec,
+        fields: vec!["cpus".into()],
+        ..Default::default()
+    };
     cluster.vms().update_vm(shrink).await?;
     let images = ceph.run("rbd ls vms")?;
     let (bases, disks): (Vec<_>, Vec<_>) = images.lines().partition(|name| name.starts_with("berth-image-"));
