@@ -13,7 +13,7 @@ use berth_proto::v1::secret_service_client::SecretServiceClient;
 use super::boot::prepare_seconds;
 use super::timed;
 use crate::disk::{self, Rates};
-use crate::real::{IMAGE, RealCluster, uid_of};
+use crate::real::{IMAGE, RealCluster, bare, uid_of};
 use crate::report::{Better, Report, Series};
 use crate::{load, vm_start};
 
@@ -26,7 +26,8 @@ pub(super) async fn measure(cluster: &RealCluster, guest: &Path, rounds: u32, re
     // Its VM also brings the image into the pool, and keeps it there.
     let (xml_file, console) = (cluster.folder().join("ceph.xml"), cluster.folder().join("console.log"));
     let xml = disk::definition(cluster, guest, &console, POOL).await?;
-    fs::write(&xml_file, &xml)?;
+    // Plain QEMU gets no NIC either.
+    fs::write(&xml_file, bare::replaced(&xml, "<interface ", "</interface>", "")?)?;
     // Even while it is stopped, the VM would leave no CPU for the clones.
     let spec = Some(v1::VmSpec { cpus: Some(1), ..Default::default() });
     let shrink = v1::UpdateVmRequest {
