@@ -103,8 +103,8 @@ async fn measure(args: &Args, report: &mut Report) -> Result<()> {
 /// to have the program that measures as a second disk.
 pub(crate) async fn definition(real: &RealCluster, program: &Path, console: &Path, class: &str) -> Result<String> {
     let user_data = format!(
-        "#cloud-config\nruncmd:\n  - cat $(ls /dev/vd? | tail -n 1) > /tmp/load; chmod +x /tmp/load; \
-         /tmp/load /dev/vda {AREA} > /dev/console 2>&1\n"
+        "#cloud-config\nruncmd:\n  - for disk in /dev/vd?; do head -c 4 $disk | grep -q ELF && cat $disk > /tmp/load; done; \
+         chmod +x /tmp/load; /tmp/load /dev/vda {AREA} > /dev/console 2>&1\n"
     );
     let request = v1::CreateVmRequest {
         write: Some(load::write()),
