@@ -104,7 +104,7 @@ async fn measure(args: &Args, report: &mut Report) -> Result<()> {
 pub(crate) async fn definition(real: &RealCluster, program: &Path, console: &Path, class: &str) -> Result<String> {
     let user_data = format!(
         "#cloud-config\nruncmd:\n  - for disk in /dev/vd?; do head -c 4 $disk | grep -q ELF && cat $disk > /tmp/load; done; \
-         chmod +x /tmp/load; /tmp/load /dev/vda {AREA} > /dev/console 2>&1\n"
+         chmod +x /tmp/load; /tmp/load /dev/$(grep -l 0 /sys/block/vd*/ro | cut -d / -f 4) {AREA} > /dev/console 2>&1\n"
     );
     let request = v1::CreateVmRequest {
         write: Some(load::write()),
