@@ -133,6 +133,13 @@ pub fn packages() -> Vec<PathBuf> {
     files.filter(|path| path.extension().is_some_and(|extension| extension == "deb")).collect()
 }
 
+/// The library that changes the clock of one process.
+pub(crate) fn faketime_library() -> PathBuf {
+    let below = std::fs::read_dir("/usr/lib").into_iter().flatten().flatten();
+    let mut found = below.map(|entry| entry.path().join("faketime/libfaketimeMT.so.1")).filter(|path| path.is_file());
+    found.next().expect("libfaketime is installed; `./x setup` installs it")
+}
+
 /// Runs `./x` and returns its output.
 fn run_x_command(arguments: &[&str]) -> String {
     let root = checkout();

@@ -27,7 +27,7 @@ const TIMEOUT_SECONDS: &str = "1500";
 /// # Panics
 /// When the server does not boot, or the script fails.
 pub fn run_on_server(image: &str, script: &str, files: &[PathBuf]) {
-    boot_and_run(&machine::image(image), script, files, &[]);
+    boot_and_run(&machine::image(image), script, files, |qemu| qemu);
 }
 
 /// Like [`run_on_server`] for two servers at once. A cable connects them at their NICs `52:54:00:00:01:01` and `…:02`.
@@ -45,26 +45,35 @@ pub fn run_on_two_servers(image: &str, scripts: [&str; 2], files: &[PathBuf]) {
             let nic = format!("virtio-net-pci,netdev=link,mac=52:54:00:00:01:0{own}");
             let image = GuestImage { name: format!("{}/{own}", image.name), ..image.clone() };
             scope.spawn(move || {
-                boot_and_run(&image, script, files, &["-netdev", &link, "-device", &nic, "-device", "i6300esb"]);
+                boot_and_run(&image, script, files, |qemu| {
+                    qemu.args(["-netdev", &link, "-device", &nic, "-device", "i6300esb"])
+                });
             });
         }
     });
 }
 
 /// Like [`run_on_two_servers`] for three, with the switch in the first. Each has more memory, two empty SCSI disks, and the
-/// directory with the 9p tag `shared` that all can write to.
+/// directory with the 9p tag `shared` that all can write to. Their clocks run at a fifth of the real speed.
 ///
 /// # Panics
 /// When a server does not boot, or its script fails.
 pub fn run_on_three_servers(image: &str, scripts: [&str; 3], files: &[PathBuf]) {
     const DISK_BYTES: u64 = 10 << 30;
+    /// At full speed, the timers of three idle servers with Ceph fill two real CPUs.
+    const SLOW_CLOCK: &str = "+0 x0.2";
+    /// The switch has no DHCP server.
+    const NO_WAIT_FOR_DHCP: &str = "type=11,value=io.systemd.credential:\
+        systemd.unit-dropin.systemd-networkd-wait-online.service=[Service]\nExecStart=\nExecStart=true";
     let (image, scratch) = (machine::image(image), tempfile::tempdir().expect("the temporary directory is writable"));
     let dir = scratch.path().display();
     fs::create_dir(scratch.path().join("shared")).expect("a new directory is writable");
     std::thread::scope(|scope| {
         for (own, script) in (1..).zip(scripts) {
+            // Emulated CPUs spin while they wait for each other, so there are as few as the checks allow.
+            let cpus = if own == 1 { 2 } else { 1 };
             let mut options = vec![format!(
-                "-m 8G -device i6300esb -device virtio-scsi-pci
+                "-smp {cpus} -m 8G -device i6300esb -device virtio-scsi-pci
                 -netdev hubport,id=link,hubid=0 -device virtio-net-pci,netdev=link,mac=52:54:00:00:01:0{own}
                 -virtfs local,path={dir}/shared,mount_tag=shared,security_model=none"
             )];
@@ -84,13 +93,16 @@ pub fn run_on_three_servers(image: &str, scripts: [&str; 3], files: &[PathBuf]) 
             }
             let image = GuestImage { name: format!("{}/{own}", image.name), ..image.clone() };
             scope.spawn(move || {
-                boot_and_run(&image, script, files, &options.join(" ").split_whitespace().collect::<Vec<_>>());
+                boot_and_run(&image, script, files, |qemu| {
+                    qemu.args(options.join(" ").split_whitespace()).args(["-smbios", NO_WAIT_FOR_DHCP]);
+                    qemu.env("LD_PRELOAD", machine::faketime_library()).env("FAKETIME", SLOW_CLOCK)
+                });
             });
         }
     });
 }
 
-fn boot_and_run(image: &GuestImage, script: &str, files: &[PathBuf], more_qemu_args: &[&str]) {
+fn boot_and_run(image: &GuestImage, script: &str, files: &[PathBuf], adapt: impl FnOnce(&mut Command) -> &mut Command) {
     let scratch = tempfile::tempdir_in(machine::program_dir()).expect("the directory of the programs is writable");
     let given = scratch.path().join("given");
     fs::create_dir(&given).expect("a new directory is writable");
@@ -109,11 +121,12 @@ fn boot_and_run(image: &GuestImage, script: &str, files: &[PathBuf], more_qemu_a
     qemu.args(["--foreground", &timeout, "qemu-system-x86_64"])
         .args(QEMU_ARGS.split_whitespace())
         .args(["-drive", &root])
-        .args(more_qemu_args)
+        // QEMU spends much of its time in a large hash table, which this puts into hugepages.
+        .env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1")
         .current_dir(scratch.path())
         .stdin(Stdio::null())
         .stdout(Stdio::piped());
-    let mut server = qemu.spawn().expect("QEMU is installed");
+    let mut server = adapt(&mut qemu).spawn().expect("QEMU is installed");
     let has_passed = passes(&mut server, &image.name);
     let console = fs::read(scratch.path().join("console")).unwrap_or_default();
     assert!(has_passed, "the script failed; console of the server:\n{}", String::from_utf8_lossy(&console));

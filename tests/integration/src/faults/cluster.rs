@@ -96,7 +96,7 @@ impl Cluster {
     pub(super) fn start(&self, member: &str) {
         let dir = self.member_dir(member);
         let text = |file: PathBuf| file.to_string_lossy().into_owned();
-        let library = text(faketime_library());
+        let library = text(crate::machine::faketime_library());
         let (clock, delay) = (text(dir.join("clock")), text(dir.join("slow-disk")));
         let mut environment = vec![
             ("LD_PRELOAD", library.as_str()),
@@ -317,13 +317,6 @@ async fn local_status(api: &Api) -> Result<v1::ClusterStatus, String> {
     let requested = tokio::time::timeout(HEALTHY_RESPONSE_TIMEOUT, client.get_status(request)).await;
     let answer = requested.map_err(|_| format!("{} does not respond", api.member))?;
     answer.map(tonic::Response::into_inner).map_err(|status| format!("{}: {status}", api.member))
-}
-
-/// The library that changes the clock of one process.
-fn faketime_library() -> PathBuf {
-    let below = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
-    let mut found = below.map(|entry| entry.path().join("faketime/libfaketimeMT.so.1")).filter(|path| path.is_file());
-    found.next().expect("libfaketime is installed; `./x setup` installs it")
 }
 
 /// Whether a file contains a text.

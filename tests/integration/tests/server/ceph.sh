@@ -17,7 +17,7 @@ read_records() {
 berth() {
     case "$1 ${2:-}" in
         'ceph init') set -- "$@" --disk-memory 1280MiB ;;
-        'ha enable') set -- "$@" --lease-time 120s ;;
+        'ha enable') set -- "$@" --lease-time 60s ;;
         'vm create') set -- "$@" --wait-timeout 15m --volume records --user-data /given/records.sh ;;
     esac
     command berth --timeout 5m "$@"
@@ -85,6 +85,19 @@ wait_until drain_waits_for h1 'Ceph cannot spare the host'
 on 2 'systemctl start ceph-osd.target'
 berth host drain h1 --yes
 berth host uncordon h1
+
+step 'a rollout of packages waits for Ceph'
+update_command() { printf '#!/bin/sh -e\n%s\n' "$2" | install /dev/stdin "$1"; }
+update_command /etc/berth-update 'systemctl stop ceph-osd.target; systemctl restart berth-controller'
+update_command /shared/update 'dpkg --install /given/berth-hostd_*.deb; touch /shared/updated'
+on 2 'install /shared/update /etc/berth-update'
+berth update start --packages --machine h1 --machine h2 --yes --no-wait
+wait_until sh -c '! pidof ceph-osd'
+wait_until sh -c "berth update status | grep 'h2.*Ceph cannot spare the host'"
+[ ! -e /shared/updated ]
+systemctl start ceph-osd.target
+berth update status --wait
+[ -e /shared/updated ]
 
 step 'the server of the VM is switched off'
 berth host cordon h2
