@@ -38,10 +38,13 @@ impl Publish {
     /// Returns a message for the publisher.
     pub fn run(&self, now: Timestamp) -> Result<String> {
         let Self { directory, update_key, .. } = self;
+        let path = directory.join(index::FILE_NAME);
+        // Otherwise a mistyped directory would be renewed, and the real index would expire.
+        let adds_version = self.file.is_some() || self.packages.is_some();
+        ensure!(adds_version || path.exists(), "{} does not exist; a new source needs a version", path.display());
         fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
         let lock = File::open(directory)?;
         lock.try_lock().context("another publication is under way")?;
-        let path = directory.join(index::FILE_NAME);
         let needs_its_key = path.exists() || self.file.is_some();
         ensure!(update_key.exists() || !needs_its_key, "the key {} does not exist", update_key.display());
         let key = file::load_or_generate_key(update_key)?;
@@ -53,6 +56,9 @@ impl Publish {
             release.with_context(|| format!("the index has no version {version}"))?.is_withdrawn = true;
         }
         if let Some(version) = &self.packages {
+            // Clusters would take `v1.2` for older than any version of the daemons, and never offer it.
+            let is_number = version.starts_with(|letter: char| letter.is_ascii_digit());
+            ensure!(is_number, "a version of the packages begins with a digit, such as 0.3.1");
             self.add(&mut index, version, None, now)?;
         }
         if let Some(update) = &self.file {
@@ -124,6 +130,16 @@ mod tests {
         assert!(publish(dir, "--packages 1.1", 30).unwrap_err().to_string().contains("other contents"));
         assert!(publish(dir, "--withdraw 1.1", 40).unwrap().releases[0].is_withdrawn);
         assert!(publish(dir, "@/new", 50).unwrap_err().to_string().contains("was withdrawn"));
+    }
+
+    #[test]
+    fn publication_without_effect_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        for (arguments, reason) in [("", "a new source needs a version"), ("--packages v1.1", "begins with a digit")] {
+            assert!(publish(dir.path(), arguments, 10).unwrap_err().to_string().contains(reason), "{reason}");
+        }
+        publish(dir.path(), "--packages 1.1", 20).unwrap();
+        assert_eq!(publish(dir.path(), "", 30).unwrap().sequence, 30);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 use std::fs;
-use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -100,16 +100,27 @@ impl RunUpdate {
     }
 }
 
+/// The shell would only complain of an illegal option in `#!/bin/sh -e`.
+fn is_script_with_carriage_return(program: &Path) -> io::Result<bool> {
+    /// The kernel reads no more of it.
+    const MAX_LINE_BYTES: u64 = 256;
+    let mut first_line = Vec::new();
+    BufReader::new(fs::File::open(program)?.take(MAX_LINE_BYTES)).read_until(b'\n', &mut first_line)?;
+    Ok(first_line.starts_with(b"#!") && first_line.contains(&b'\r'))
+}
+
 fn run_command(program: &Path, order: &UpdateOrder) -> Result<()> {
     let name = program.display();
     let metadata = fs::metadata(program).with_context(|| format!("cannot run {name}"))?;
     let is_own = metadata.uid() == fs::metadata("/proc/self")?.uid() && metadata.mode() & 0o022 == 0;
     ensure!(is_own, "{name} must belong to root, and nobody else may write it");
+    ensure!(!is_script_with_carriage_return(program)?, "{name} has Windows line ends; save it with those of Unix");
     let mut command = Command::new(program);
     command.arg(if order.is_rollback { "rollback" } else { "update" }).arg(&order.version);
-    let mut child = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().with_context(|| {
-        format!("cannot run {name}; a script must be executable, begin with #! and have no BOM or Windows line ends")
-    })?;
+    let mut child =
+        command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().with_context(|| {
+            format!("cannot run {name}; a script must be executable, begin with #! and have no BOM")
+        })?;
     let mut last_lines = VecDeque::new();
     for line in BufReader::new(child.stderr.take().context("the command has no output")?).split(b'\n') {
         let line = String::from_utf8_lossy(&line?).into_owned();
@@ -152,6 +163,15 @@ mod tests {
         fs::remove_file(updater.restart_flag()).unwrap();
         order(dir.path(), "a", "1").unwrap();
         assert_eq!(progress(), OrderProgress::Executed);
+    }
+
+    #[test]
+    fn windows_line_ends_are_named_as_the_cause() {
+        let mut script = tempfile::NamedTempFile::new().unwrap();
+        script.write_all(b"#!/bin/sh -e\r\ntrue\r\n").unwrap();
+        let order = UpdateOrder { id: "a".into(), version: "1".into(), is_rollback: false };
+        let error = run_command(script.path(), &order).unwrap_err().to_string();
+        assert!(error.contains("has Windows line ends"), "{error}");
     }
 
     #[test]
