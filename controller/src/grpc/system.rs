@@ -8,6 +8,7 @@ use berth_proto::v1;
 use berth_proto::v1::host_system_service_client::HostSystemServiceClient;
 use berth_proto::v1::install_update_input::Input;
 use berth_proto::v1::system_service_server::SystemService;
+use berth_state::{Cluster, Rejection};
 use berth_update::{orders, received};
 use nix::time::{ClockId, clock_gettime};
 use tokio::sync::mpsc;
@@ -25,6 +26,20 @@ pub(super) struct Service(pub(super) ServiceContext);
 pub(super) fn describe_own(context: &ServiceContext) -> v1::SystemInfo {
     let uptime = clock_gettime(ClockId::CLOCK_BOOTTIME).map(Into::into).unwrap_or_default();
     orders::describe_system(&context.updates_dir, uptime)
+}
+
+/// An update file restarts its machine without a drain, and so without asking Ceph. `host` is empty for a controller.
+fn check_may_restart(view: &Cluster, host: &str) -> Result<(), String> {
+    if view.updates.is_active() {
+        return Err("a rollout is updating the machines; pause or cancel it first".into());
+    }
+    let found = admit::find_host(view, &host::target(None, host.to_owned()));
+    if found.is_ok_and(|host| view.ceph_depends_on(host.uid()) && !view.is_ready_for_update(host.uid())) {
+        return Err(format!(
+            "Ceph runs on {host}: use 'berth update start', or run 'berth host drain {host}' and update only that machine"
+        ));
+    }
+    Ok(())
 }
 
 impl Service {
@@ -82,18 +97,38 @@ impl SystemService for Service {
         request: Request<Streaming<v1::InstallUpdateInput>>,
     ) -> Result<Response<v1::InstallUpdateResponse>, Status> {
         caller::authorise_cluster_wide(&self.0, &request, Right::ClusterUpdate).await?;
-        if self.0.cluster_handle.applied_state().updates.is_active() {
-            let reason = "a rollout is updating the machines; pause or cancel it first".into();
-            return Err(error::status(berth_state::Rejection::UpdateRefused { reason }.into()));
-        }
         let mut parts = request.into_inner();
         let target = match parts.message().await?.and_then(|first| first.input) {
             Some(Input::Target(target)) => target,
             Some(Input::Data(_) | Input::End(_)) | None => return Err(error::missing("target")),
         };
+        check_may_restart(&self.0.cluster_handle.applied_state(), &target.host)
+            .map_err(|reason| error::status(Rejection::UpdateRefused { reason }.into()))?;
         match &*target.host {
             "" => received::receive(&self.0.updates_dir, parts).await,
             host => self.install_on(host, parts).await,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_model::ceph::CephReport;
+    use berth_state::testing::World;
+    use berth_state::testing::ceph::note;
+    use berth_state::testing::drain::start_drain;
+
+    use super::*;
+
+    #[test]
+    fn host_of_ceph_restarts_only_when_ceph_can_spare_it() {
+        let mut world = World::with_ceph();
+        let may_restart =
+            |world: &World| ["h1", "h2", "h4", ""].map(|host| check_may_restart(&world.cluster, host).is_ok());
+        world.apply_ok(start_drain(1));
+        assert_eq!(may_restart(&world), [false, false, true, true]);
+        let objections = vec![(world.drain(1).meta.uid, None)];
+        world.apply_ok(note(1, CephReport { objections, ..CephReport::default() }));
+        assert_eq!(may_restart(&world), [true, false, true, true]);
     }
 }
