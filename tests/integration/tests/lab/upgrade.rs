@@ -32,6 +32,8 @@ fn restart_process(world: &World, process: &str) {
 /// Makes this controller the leader, changes and reads objects with both command lines, and checks that all members
 /// get them.
 async fn assert_cluster_works(world: &World, [old, new]: [&Cli; 2], leader: &str, round: &str) {
+    // A controller that has just restarted cannot take over before it has caught up.
+    wait_for_all_members(world, new).await;
     new.run_ok(&["cluster", "transfer-leader", leader]).await;
     for (cli, release) in [(old, "old"), (new, "new")] {
         let name = format!("{round}-{release}");
@@ -41,7 +43,12 @@ async fn assert_cluster_works(world: &World, [old, new]: [&Cli; 2], leader: &str
     }
     let [seen_by_old, seen_by_new] = [old.run_json(&["volume", "list"]).await, new.run_json(&["volume", "list"]).await];
     assert_eq!(seen_by_old["items"], without_new_keys(&seen_by_new["items"], &seen_by_old["items"]));
-    let written = world.api(leader).revision().await;
+    wait_for_all_members(world, new).await;
+}
+
+/// Waits until each member has the changes that are committed now.
+async fn wait_for_all_members(world: &World, cli: &Cli) {
+    let written = cli.run_json(&["cluster", "status"]).await["revision"].as_u64().unwrap();
     for api in world.apis() {
         wait_until("each member has the changes", Duration::from_secs(20), async || match api.local_revision().await {
             Ok(revision) if revision >= written => Ok(()),

@@ -61,6 +61,11 @@ mod soak {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn jobs_in_ceph_survive_leader_crash_at_every_step() {
+        run(Victim::Leader, true, Place::Ceph).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn jobs_in_ceph_survive_converter_crash() {
         run(Victim::Converter, true, Place::Ceph).await;
     }
