@@ -33,7 +33,11 @@ fn restart_process(world: &World, process: &str) {
 /// get them.
 async fn assert_cluster_works(world: &World, [old, new]: [&Cli; 2], leader: &str, round: &str) {
     // A controller that has just restarted cannot take over before it has caught up.
-    wait_for_all_members(world, new).await;
+    let mut newest = 0;
+    for api in world.apis() {
+        newest = newest.max(api.local_revision().await.unwrap_or_default());
+    }
+    wait_for_all_members(world, newest).await;
     new.run_ok(&["cluster", "transfer-leader", leader]).await;
     for (cli, release) in [(old, "old"), (new, "new")] {
         let name = format!("{round}-{release}");
@@ -43,12 +47,11 @@ async fn assert_cluster_works(world: &World, [old, new]: [&Cli; 2], leader: &str
     }
     let [seen_by_old, seen_by_new] = [old.run_json(&["volume", "list"]).await, new.run_json(&["volume", "list"]).await];
     assert_eq!(seen_by_old["items"], without_new_keys(&seen_by_new["items"], &seen_by_old["items"]));
-    wait_for_all_members(world, new).await;
+    wait_for_all_members(world, world.api(leader).revision().await).await;
 }
 
-/// Waits until each member has the changes that are committed now.
-async fn wait_for_all_members(world: &World, cli: &Cli) {
-    let written = cli.run_json(&["cluster", "status"]).await["revision"].as_u64().unwrap();
+/// Waits until each member has applied this revision.
+async fn wait_for_all_members(world: &World, written: u64) {
     for api in world.apis() {
         wait_until("each member has the changes", Duration::from_secs(20), async || match api.local_revision().await {
             Ok(revision) if revision >= written => Ok(()),
