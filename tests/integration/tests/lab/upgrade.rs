@@ -103,6 +103,11 @@ async fn released_cluster_is_upgraded_while_vms_run() {
     // Snapshots exist since cluster version 2.
     let has_snapshot = released_version >= 2;
     if has_snapshot {
+        wait_until("the leader has probed the pool on both hosts", DOMAIN_CHANGE_TIMEOUT, async || {
+            let pool = old.run_json(&["pool", "show", "local"]).await.to_string();
+            if pool.matches("fileSystem").count() == 2 { Ok(()) } else { Err(pool) }
+        })
+        .await;
         old.run_ok(&["snapshot", "create", "released", "--vm", "kept", "--freeze", "0"]).await;
     }
     let stop = Arc::new(AtomicBool::new(false));
