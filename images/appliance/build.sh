@@ -27,6 +27,12 @@ fi
 cd /build
 # Partitions of an earlier build have other names, and would stay.
 rm -rf out
+# mkosi would keep its installed packages although the users have changed.
+if ! diff --recursive --brief mkosi.skeleton cache/skeleton > /dev/null 2>&1; then
+    mkdir -p cache
+    rm -rf cache/skeleton cache/*x86-64.{cache,manifest}
+    cp --recursive mkosi.skeleton cache/skeleton
+fi
 mkosi --force build
 cd out
 kernel=(berth_*.efi)
