@@ -305,13 +305,19 @@ tests:
   - interval: 1m
     input_series:
       - { series: 'berth_drain_remaining_vms{instance="c1:7442",node="h1",state="Expired"}', values: '2x10' }
+      - { series: 'berth_drain_remaining_vms{instance="c1:7442",node="h2",state="Expired"}', values: '0x10' }
+      - { series: 'berth_drain_waits_for_ceph{instance="c1:7442",node="h2",state="Expired"}', values: '1x10' }
     alert_rule_test:
       - eval_time: 7m
         alertname: BerthDrainExpired
         exp_alerts:
           - exp_labels: { node: h1, severity: warning }
             exp_annotations:
-              summary: 'VMs still run on host h1 after the deadline of its drain'
+              summary: 'VMs or Ceph still need host h1 after the deadline of its drain'
+              runbook: docs/runbooks/BerthDrainExpired.md
+          - exp_labels: { node: h2, severity: warning }
+            exp_annotations:
+              summary: 'VMs or Ceph still need host h2 after the deadline of its drain'
               runbook: docs/runbooks/BerthDrainExpired.md
   - interval: 1m
     input_series:

@@ -140,12 +140,12 @@ groups:
           summary: 'A migrated guest is paused and does not continue on its target'
           runbook: docs/runbooks/BerthMigrationHangs.md
       - alert: BerthDrainExpired
-        expr: 'max by (node) (berth_drain_remaining_vms{state="Expired"}) > 0'
+        expr: 'max by (node) (berth_drain_remaining_vms{state="Expired"}) > 0 or max by (node) (berth_drain_waits_for_ceph{state="Expired"}) > 0'
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: 'VMs still run on host {{ $labels.node }} after the deadline of its drain'
+          summary: 'VMs or Ceph still need host {{ $labels.node }} after the deadline of its drain'
           runbook: docs/runbooks/BerthDrainExpired.md
   - name: berth-backups
     rules:

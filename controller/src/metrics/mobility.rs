@@ -85,10 +85,14 @@ impl<F: Fn() -> MobilityMetrics + Send + Sync + 'static> Collector for MobilityC
         encode_gauges(&mut encoder, "berth_migration_downtime_seconds", "How long the guest was paused", downtimes)?;
         let help = "Longest time that a guest has been waiting to continue on its target";
         encode_metric(&mut encoder, "berth_migration_longest_switch_seconds", help, &in_seconds(longest_switch))?;
-        let remaining = drains.iter().map(|drain| {
+        let labelled = drains.iter().map(|drain| {
             let state = if drain.has_expired { "Expired" } else { "Running" };
-            ([("node", drain.host.as_str()), ("state", state)], ConstGauge::new(drain.remaining_vms))
+            ([("node", drain.host.as_str()), ("state", state)], drain)
         });
+        let waiting =
+            labelled.clone().map(|(labels, drain)| (labels, ConstGauge::new(u64::from(drain.waits_for_ceph))));
+        encode_gauges(&mut encoder, "berth_drain_waits_for_ceph", "Whether Ceph still needs an emptied host", waiting)?;
+        let remaining = labelled.map(|(labels, drain)| (labels, ConstGauge::new(drain.remaining_vms)));
         encode_gauges(&mut encoder, "berth_drain_remaining_vms", "VMs that a drain has not finished with", remaining)
     }
 }

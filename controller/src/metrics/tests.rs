@@ -61,6 +61,7 @@ fn migrations_and_drains_have_values() {
         (r#"kubevirt_vmi_migration_failed{vmi="vm-3","#, " 1"),
         (r#"berth_migration_downtime_seconds{vmi="vm-2","#, " 0.25"),
         (r#"berth_drain_remaining_vms{node="h1",state="Running"}"#, " 2"),
+        (r#"berth_drain_waits_for_ceph{node="h1",state="Running"}"#, " 0"),
     ] {
         assert!(text.lines().any(|line| line.starts_with(start) && line.ends_with(end)), "{start}{end} in\n{text}");
     }

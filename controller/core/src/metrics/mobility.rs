@@ -24,6 +24,7 @@ pub struct DrainMetrics {
     pub host: Name,
     pub has_expired: bool,
     pub remaining_vms: u64,
+    pub waits_for_ceph: bool,
 }
 
 impl MobilityMetrics {
@@ -46,7 +47,8 @@ impl MobilityMetrics {
                 // An expired drain still lists VMs that an operator has stopped or moved since.
                 let vms = drain.remaining.iter().filter_map(|entry| view.vms.get(&entry.vm));
                 let remaining_vms = vms.filter(|vm| !has_expired || view.needs_host(vm, drain.host)).count() as u64;
-                metrics.drains.push(DrainMetrics { host: drain.meta.name.clone(), has_expired, remaining_vms });
+                let (host, waits_for_ceph) = (drain.meta.name.clone(), !drain.waits_for.is_empty());
+                metrics.drains.push(DrainMetrics { host, has_expired, remaining_vms, waits_for_ceph });
             }
         }
         metrics
