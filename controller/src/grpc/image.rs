@@ -1,22 +1,45 @@
 //! API service for images.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use berth_control::admit::{CreateImage, ImportImage};
 use berth_control::storage::{UploadStage, upload_stage};
 use berth_control::{Answer, Consistency, ErrorKind};
 use berth_model::Name;
 use berth_model::access::Right;
+use berth_model::host::Host;
 use berth_proto::convert::image_to_wire;
 use berth_proto::status::to_status;
 use berth_proto::v1;
 use berth_proto::v1::image_service_server::ImageService;
 use berth_state::{Cluster, Outcome};
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Response, Status};
 
 use super::{ServiceContext, caller, error, job, page};
 
+/// How long the leader usually needs at most to give a host the task of a new upload.
+const TASK_DELAY: Duration = Duration::from_secs(2);
+const TASK_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 pub(super) struct Service(pub(super) ServiceContext);
+
+impl Service {
+    /// The first request of a client often overtakes the task. That is no problem to report.
+    async fn write_chunk(&self, host: &Host, chunk: v1::HostUploadChunk) -> Result<v1::HostUploadState, Status> {
+        let deadline = Instant::now() + TASK_DELAY;
+        loop {
+            let chunk = chunk.clone();
+            match self.0.hosts.storage.call(host, |mut client| async move { client.write_upload(chunk).await }).await {
+                Err(status) if status.code() == Code::NotFound && Instant::now() < deadline => {
+                    sleep(TASK_POLL_INTERVAL).await;
+                }
+                written => return written,
+            }
+        }
+    }
+}
 
 /// The image with this name, or its import if that has not created it.
 fn to_wire(view: &Cluster, name: &str) -> Option<v1::Image> {
@@ -103,8 +126,7 @@ impl ImageService for Service {
         let received_bytes = match stage {
             UploadStage::Receiving(host) => {
                 let chunk = v1::HostUploadChunk { task: job.task_id().to_string(), offset, data };
-                let written =
-                    self.0.hosts.storage.call(host, |mut client| async move { client.write_upload(chunk).await }).await;
+                let written = self.write_chunk(host, chunk).await;
                 let explain = |status: Status| match status.code() {
                     Code::FailedPrecondition | Code::InvalidArgument => {
                         let message = format!("host {} cannot store the upload: {}", host.meta.name, status.message());
