@@ -37,7 +37,7 @@ pub struct Publish {
 impl Publish {
     /// Returns a message for the publisher.
     pub fn run(&self, now: Timestamp) -> Result<String> {
-        let Self { directory, update_key, .. } = self;
+        let directory = &self.directory;
         let path = directory.join(index::FILE_NAME);
         // Otherwise a mistyped directory would be renewed, and the real index would expire.
         let adds_version = self.file.is_some() || self.packages.is_some();
@@ -45,12 +45,20 @@ impl Publish {
         fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
         let lock = File::open(directory)?;
         lock.try_lock().context("another publication is under way")?;
+        let message = self.rewrite_index(&path, now);
+        // A child process that is just starting may share the lock.
+        lock.unlock()?;
+        message
+    }
+
+    fn rewrite_index(&self, path: &Path, now: Timestamp) -> Result<String> {
+        let update_key = &self.update_key;
         let needs_its_key = path.exists() || self.file.is_some();
         ensure!(update_key.exists() || !needs_its_key, "the key {} does not exist", update_key.display());
         let key = file::load_or_generate_key(update_key)?;
         let public_key = file::public_key(&key);
         let mut index =
-            if path.exists() { index::verify(&fs::read(&path)?, &public_key)? } else { ChannelIndex::default() };
+            if path.exists() { index::verify(&fs::read(path)?, &public_key)? } else { ChannelIndex::default() };
         if let Some(version) = &self.withdraw {
             let release = index.releases.iter_mut().find(|release| release.version == *version);
             release.with_context(|| format!("the index has no version {version}"))?.is_withdrawn = true;
@@ -69,7 +77,7 @@ impl Publish {
         (index.signed_at, index.expires_at) = (now, now.plus(Millis::seconds(self.valid_days * 86_400)));
         let text = index::sign(&index, &key)?;
         index::verify(text.as_bytes(), &public_key)?;
-        file::replace(&path, text.as_bytes()).with_context(|| format!("cannot write {}", path.display()))?;
+        file::replace(path, text.as_bytes()).with_context(|| format!("cannot write {}", path.display()))?;
         Ok(format!("signed {}; renew it before {}\nkey: {public_key}\n", path.display(), index.expires_at))
     }
 

@@ -119,6 +119,13 @@ impl Receiver {
     }
 }
 
+impl Drop for Receiver {
+    fn drop(&mut self) {
+        // Closing the file would leave the lock with a child process that another thread is just starting.
+        drop(self.file.unlock());
+    }
+}
+
 /// Installs the updates that the daemons have received. Restarts the machine after a success.
 pub fn install_all() -> Result<()> {
     let mut is_installed = false;
