@@ -10,7 +10,7 @@ use super::{Style, fields, indented, section, text_or_dash, time_with_age};
 use crate::duration::{format_age, format_estimate, format_measured};
 
 pub(crate) fn vm_count(count: usize) -> String {
-    if count == 1 { "1 VM".into() } else { format!("{count} VMs") }
+    super::counted(count, "VM")
 }
 
 fn action(evacuation: &str) -> &str {

@@ -144,6 +144,11 @@ pub(crate) fn keyword(value: &impl clap::ValueEnum) -> String {
     value.to_possible_value().expect("no value is skipped").get_name().to_owned()
 }
 
+/// `1 VM` or `2 VMs`.
+pub(crate) fn counted(count: usize, noun: &str) -> String {
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
+}
+
 fn yes_or_no(value: bool) -> &'static str {
     if value { "yes" } else { "no" }
 }

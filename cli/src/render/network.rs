@@ -90,7 +90,7 @@ fn hosts(link: &str, hosts: &[NetworkHostView]) -> String {
     let width = hosts.iter().map(|host| host.name.len()).max().unwrap_or_default();
     let lines = hosts.iter().enumerate().map(|(index, NetworkHostView { name, nics, load_balancers, problem })| {
         let branch = if index + 1 == hosts.len() { "└─" } else { "├─" };
-        let mut facts = vec![format!("{nics} NIC{}", if *nics == 1 { "" } else { "s" })];
+        let mut facts = vec![super::counted(*nics as usize, "NIC")];
         facts.extend((!load_balancers.is_empty()).then(|| format!("announces {}", load_balancers.join(", "))));
         facts.extend((!problem.is_empty()).then(|| problem.clone()));
         format!("  {branch} {name:<width$}  {}\n", facts.join("; "))

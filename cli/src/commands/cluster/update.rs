@@ -22,6 +22,7 @@ use crate::client::{AttemptError, Client, RequestKind, RetryDecision, classify};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::progress::Progress;
+use crate::render::counted;
 use crate::settings::Settings;
 
 /// Size of the parts in which the file is sent.
@@ -92,7 +93,8 @@ pub(in crate::commands) async fn run(
         session.printer.print_note(&format!("{} runs version {version}", machine.name));
     }
     let view = UpdateView { api_version: API_VERSION, kind: "SystemUpdate", version, updated: outdated };
-    session.print(&view, |_| format!("updated {} machines to version {}\n", view.updated.len(), view.version))?;
+    let machines = counted(view.updated.len(), "machine");
+    session.print(&view, |_| format!("updated {machines} to version {}\n", view.version))?;
     Ok(ExitStatus::Ok)
 }
 

@@ -63,8 +63,10 @@ async fn create(
     let instance_type = InstanceTypeView::from(require_field(answer.instance_type, "instance type")?);
     session.print(&instance_type, |_| {
         format!(
-            "created instance type {}: {} CPUs, {}\n",
-            instance_type.metadata.name, instance_type.spec.cpus, instance_type.spec.memory
+            "created instance type {}: {}, {}\n",
+            instance_type.metadata.name,
+            render::counted(instance_type.spec.cpus as usize, "CPU"),
+            instance_type.spec.memory
         )
     })?;
     Ok(ExitStatus::Ok)
