@@ -155,6 +155,10 @@ async fn start(session: &mut Session<'_>, args: StartArgs) -> Result<(), Failure
         for warning in &plan.warnings {
             session.printer.print_warning(&single_line(warning));
         }
+        if let Some(opening) = plan.window_opens_at.filter(|_| !now) {
+            let warning = format!("the rollout waits for the maintenance window until {opening}; --now ignores it");
+            session.printer.print_warning(&warning);
+        }
         if dry_run {
             return Ok(());
         }

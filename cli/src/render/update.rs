@@ -131,7 +131,8 @@ pub(crate) fn choices(rollout: &RolloutView) -> String {
     if rollout.state == "Cancelled" {
         return format!("start another with 'berth update start'{back}");
     }
-    format!("continue with 'berth update resume', end it with 'berth update cancel'{back}")
+    let resume = if rollout.can_resume { "continue with 'berth update resume', " } else { "" };
+    format!("{resume}end it with 'berth update cancel'{back}")
 }
 
 pub(crate) fn plan(plan: &RolloutPlanView, style: Style) -> String {

@@ -9,7 +9,7 @@ use berth_control::{Answer, Error};
 use berth_model::access::Right;
 use berth_model::host::Liveness;
 use berth_model::update::{Rollout, RolloutState, compare_versions};
-use berth_model::{Actor, Millis};
+use berth_model::{Actor, Millis, Timestamp};
 use berth_proto::v1;
 use berth_proto::v1::update_service_server::UpdateService;
 use berth_state::Cluster;
@@ -77,11 +77,14 @@ impl UpdateService for Service {
         let view = Arc::clone(reader.authorise_cluster_wide(Right::ClusterUpdate).map_err(error::status)?);
         let survey = self.survey().await;
         let plan = update::plan(&view, &survey, &to_target(request.target)).map_err(error::status)?;
+        let now = survey.time().unwrap_or_else(crate::environment::now);
+        let opening = view.updates.spec().window.and_then(|window| window.next_opening(now));
         let to_wire = move || v1::RolloutPlan {
             duration_ms: plan.duration(&view).0,
             warnings: plan.warnings(&view, &survey),
             machines: plan.machines.iter().map(Into::into).collect(),
             version: plan.version,
+            window_opens_at_ms: opening.map(Timestamp::as_millis),
         };
         placement::run_blocking(to_wire).await.map(Response::new)
     }
@@ -174,6 +177,8 @@ fn rollout_to_wire(view: &Cluster, rollout: &Rollout) -> v1::Rollout {
     let mut wire = v1::Rollout::from(rollout);
     wire.machines = view.updates.machines.values().map(|machine| machine.as_ref().into()).collect();
     wire.can_roll_back = view.rollback_obstacle(rollout).is_none();
+    let stands_still = matches!(rollout.state, RolloutState::Paused | RolloutState::Failed);
+    wire.can_resume = stands_still && view.updates.withdrawal(rollout).is_none();
     let waiting = view.updates.current_batch().into_iter().find(|machine| !machine.message.is_empty());
     if let Some(machine) = waiting.filter(|_| rollout.state == RolloutState::Running && rollout.message.is_empty()) {
         wire.message = format!("{}: {}", machine.meta.name, machine.message);

@@ -175,6 +175,12 @@ impl Updates {
         }
     }
 
+    /// Says so if the version that this rollout installs was withdrawn.
+    pub fn withdrawal(&self, rollout: &Rollout) -> Option<String> {
+        let release = self.settings.as_ref()?.found.index.release(&rollout.version)?;
+        (release.is_withdrawn && !rollout.is_rollback).then(|| format!("version {} was withdrawn", release.version))
+    }
+
     /// Why no new rollout can start.
     pub fn start_obstacle(&self) -> Option<String> {
         let state = self.rollout.as_ref()?.state;

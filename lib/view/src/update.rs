@@ -64,6 +64,7 @@ pub struct RolloutView {
     pub state: String,
     pub message: String,
     pub can_roll_back: bool,
+    pub can_resume: bool,
     pub machines: Vec<RolloutMachineView>,
 }
 
@@ -88,6 +89,9 @@ pub struct RolloutPlanView {
     pub machines: Vec<RolloutMachineView>,
     pub duration_ms: u64,
     pub warnings: Vec<String>,
+    /// None unless the maintenance window is closed.
+    #[serde(serialize_with = "serialize_optional_time")]
+    pub window_opens_at: Option<Timestamp>,
 }
 
 impl From<v1::UpdatesAnswer> for UpdatesView {
@@ -153,7 +157,7 @@ impl From<v1::UpdateSettings> for UpdateSettingsView {
 
 impl From<v1::Rollout> for RolloutView {
     fn from(wire: v1::Rollout) -> Self {
-        let v1::Rollout { meta, version, rollback, state, message, machines, can_roll_back } = wire;
+        let v1::Rollout { meta, version, rollback, state, message, machines, can_roll_back, can_resume } = wire;
         Self {
             api_version: API_VERSION,
             kind: "Rollout",
@@ -163,6 +167,7 @@ impl From<v1::Rollout> for RolloutView {
             state: enum_name::<v1::RolloutState>(state),
             message,
             can_roll_back,
+            can_resume,
             machines: machines.into_iter().map(Into::into).collect(),
         }
     }
@@ -181,8 +186,17 @@ impl From<v1::RolloutMachine> for RolloutMachineView {
 }
 
 impl From<v1::RolloutPlan> for RolloutPlanView {
-    fn from(v1::RolloutPlan { version, machines, duration_ms, warnings }: v1::RolloutPlan) -> Self {
+    fn from(v1::RolloutPlan { version, machines, duration_ms, warnings, window_opens_at_ms }: v1::RolloutPlan) -> Self {
         let machines = machines.into_iter().map(Into::into).collect();
-        Self { api_version: API_VERSION, kind: "RolloutPlan", version, machines, duration_ms, warnings }
+        let window_opens_at = window_opens_at_ms.map(Timestamp::from_millis);
+        Self {
+            api_version: API_VERSION,
+            kind: "RolloutPlan",
+            version,
+            machines,
+            duration_ms,
+            warnings,
+            window_opens_at,
+        }
     }
 }

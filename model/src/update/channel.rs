@@ -97,8 +97,8 @@ impl ChannelIndex {
             return Ok(());
         }
         Err(format!(
-            "the index has the number {}, and is not newer than number {}, which this cluster has seen",
-            self.sequence, accepted.sequence
+            "the index of {} is not newer than that of {}, which this cluster has seen; copy or renew it",
+            self.signed_at, accepted.signed_at
         ))
     }
 

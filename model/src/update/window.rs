@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::Timestamp;
+use crate::{Millis, Timestamp};
 
 const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 const EVERY_DAY: u32 = 0b111_1111;
@@ -11,7 +11,7 @@ const MINUTES_PER_DAY: u32 = 24 * 60;
 /// 1970 began on a Thursday.
 const DAYS_SINCE_MONDAY: u64 = 3;
 
-/// Written as `Sat,Sun 22:00-04:00`, `Mon-Fri 01:00-05:00` or `02:00-04:00`.
+/// Written as `Sat,Sun 22:00-04:00`, `Mon-Fri 01:00-05:00`, `02:00-04:00` or `Sun`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MaintenanceWindow {
     /// The days on which it opens; the lowest bit is Monday.
@@ -34,6 +34,22 @@ impl MaintenanceWindow {
             opens_on(today) && has_opened || opens_on(today - 1) && !has_closed
         }
     }
+
+    /// None while it is open.
+    pub fn next_opening(self, now: Timestamp) -> Option<Timestamp> {
+        if self.is_open(now) {
+            return None;
+        }
+        let day = u64::from(MINUTES_PER_DAY) * 60_000;
+        let midnight = Timestamp::from_millis(now.as_millis() / day * day);
+        let mut starts = (0..=7).map(|days| midnight.plus(Millis(days * day + u64::from(self.opens) * 60_000)));
+        starts.find(|start| *start > now && self.is_open(*start))
+    }
+
+    /// Why nothing may begin now; none while it is open.
+    pub fn objection(self, now: Timestamp) -> Option<String> {
+        self.next_opening(now).map(|opening| format!("the maintenance window {self} is closed until {opening}"))
+    }
 }
 
 impl FromStr for MaintenanceWindow {
@@ -41,16 +57,19 @@ impl FromStr for MaintenanceWindow {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         parse(&text.to_lowercase().replace('–', "-"))
-            .ok_or("a window has days and two different times in UTC, such as 'Sat,Sun 22:00-04:00' or '02:00-04:00'")
+            .ok_or("a window has days or two different times in UTC: 'Sat,Sun 22:00-04:00', '02:00-04:00' or 'Sun'")
     }
 }
 
 fn parse(text: &str) -> Option<MaintenanceWindow> {
     let text = text.trim().trim_end_matches("utc");
-    let (named_days, times) = text.split_at(text.find(|letter: char| letter.is_ascii_digit())?);
+    let Some(first_digit) = text.find(|letter: char| letter.is_ascii_digit()) else {
+        return Some(MaintenanceWindow { days: parse_days(text)?, opens: 0, closes: MINUTES_PER_DAY });
+    };
+    let (named_days, times) = text.split_at(first_digit);
     let (opens, closes) = times.split_once('-')?;
     let (opens, closes) = (parse_minute(opens)?, parse_minute(closes)?);
-    let days = if named_days.is_empty() { EVERY_DAY } else { parse_days(named_days)? };
+    let days = if matches!(named_days.trim(), "" | "daily") { EVERY_DAY } else { parse_days(named_days)? };
     (opens != closes && opens < MINUTES_PER_DAY).then_some(MaintenanceWindow { days, opens, closes })
 }
 
@@ -95,10 +114,12 @@ mod tests {
             ("2:00 – 4:30", "02:00-04:30 UTC"),
             ("saturday, SUN 00:00-24:00 UTC", "Sat,Sun 00:00-24:00 UTC"),
             ("Sat-Mon 22:00-04:00", "Mon,Sat,Sun 22:00-04:00 UTC"),
+            ("Sun", "Sun 00:00-24:00 UTC"),
+            ("Daily 1:00-2:00", "01:00-02:00 UTC"),
         ] {
             assert_eq!(text.parse::<MaintenanceWindow>().unwrap().to_string(), shown);
         }
-        for text in ["", "Sat", "S 1:00-2:00", "1:00-1:00", "1:00-25:00", "1:00-2:00 CET"] {
+        for text in ["", "Sat night", "S 1:00-2:00", "1:00-1:00", "1:00-25:00", "1:00-2:00 CET"] {
             text.parse::<MaintenanceWindow>().unwrap_err();
         }
     }
@@ -111,5 +132,19 @@ mod tests {
         };
         assert_eq!(open_hours("Thu 22:00-02:00"), [22, 23, 24, 25]);
         assert_eq!(open_hours("Fri 01:00-03:00"), [25, 26]);
+    }
+
+    #[test]
+    fn closed_window_knows_its_next_opening() {
+        let hour = |number: u64| Timestamp::from_millis(number * 3_600_000);
+        for (text, now, opening) in [
+            ("Thu 22:00-02:00", 3, Some(22)),
+            ("Thu 22:00-02:00", 25, None),
+            ("Thu 01:00-02:00", 2, Some(7 * 24 + 1)),
+            ("Sat,Sun", 0, Some(48)),
+        ] {
+            let window: MaintenanceWindow = text.parse().unwrap();
+            assert_eq!(window.next_opening(hour(now)), opening.map(hour), "{text} at {now}");
+        }
     }
 }

@@ -44,6 +44,7 @@ impl From<&Rollout> for v1::Rollout {
             message: rollout.message.clone(),
             machines: Vec::new(),
             can_roll_back: false,
+            can_resume: false,
         }
     }
 }
@@ -74,7 +75,11 @@ impl From<&RolloutMachine> for v1::RolloutMachine {
             MachineStage::Failed => v1::MachineStage::Failed,
             MachineStage::Skipped => v1::MachineStage::Skipped,
         };
-        Self { stage: stage.into(), message: machine.message.clone(), ..(&machine.plan).into() }
+        let mut message = machine.message.clone();
+        if machine.holds_cordon && matches!(machine.stage, MachineStage::Failed | MachineStage::Skipped) {
+            message.push_str("; it stays cordoned");
+        }
+        Self { stage: stage.into(), message, ..(&machine.plan).into() }
     }
 }
 

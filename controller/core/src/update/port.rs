@@ -64,7 +64,7 @@ impl SurveyedController {
 
 impl Survey {
     /// The median of all clocks, so that one wrong clock neither shortens a delay nor opens the window.
-    pub(crate) fn time(&self) -> Option<Timestamp> {
+    pub fn time(&self) -> Option<Timestamp> {
         let systems = self.controllers.iter().filter_map(|one| one.system.as_ref()).chain(self.hosts.values());
         let mut clocks: Vec<_> = systems.filter_map(|system| system.clock).collect();
         clocks.sort_unstable();

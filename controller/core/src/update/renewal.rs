@@ -26,8 +26,7 @@ impl<'a> RenewalCheck<'a> {
         } else if view.updates.is_active() {
             Some("a rollout goes first".into())
         } else {
-            let closed = window.filter(|window| !window.is_open(now));
-            closed.map(|window| format!("the maintenance window {window} is closed"))
+            window.and_then(|window| window.objection(now))
         };
         Self { view, hold, budgets: BudgetTally::new(view) }
     }

@@ -64,7 +64,7 @@ impl Round<'_> {
         let is_running = self.rollout.state == RolloutState::Running;
         let closed_window =
             self.view.updates.spec().window.filter(|window| !self.rollout.ignores_window && !window.is_open(self.time));
-        let hold = closed_window.map(|window| format!("the maintenance window {window} is closed"));
+        let hold = closed_window.and_then(|window| window.objection(self.time));
         let mut hold = hold.or_else(|| self.source_problem()).unwrap_or_default();
         limit_text(&mut hold);
         if is_running && hold != self.rollout.message {
@@ -235,7 +235,10 @@ impl Round<'_> {
             return Err(attempt.delivery_error.clone().unwrap_or_else(|| "it receives the update".into()));
         };
         match progress {
-            OrderProgress::Installing => return Err("its updater has not ended".into()),
+            OrderProgress::Installing => {
+                let daemon = if machine.plan.host.is_some() { "berth-hostd" } else { "berth-controller" };
+                return Err(format!("its updater, the unit {daemon}-update, has not ended"));
+            }
             OrderProgress::Restarting => return Err("it restarts".into()),
             OrderProgress::Failed(reason) => return Ok(MachineStep::Fail { reason: reason.clone(), is_intact }),
             OrderProgress::Executed => self.check_probation(machine, attempt, healthy_since)?,

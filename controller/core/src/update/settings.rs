@@ -43,7 +43,8 @@ impl SettingsChange {
             is_automatic: self.is_automatic.unwrap_or(before.is_automatic),
             window: match self.window.as_deref().map(str::trim) {
                 None => before.window,
-                Some("") => None,
+                // That is how the settings show it.
+                Some(text) if text.is_empty() || text.eq_ignore_ascii_case("any time") => None,
                 Some(window) => Some(window.parse()?),
             },
             batch_size: self.batch_size.unwrap_or(before.batch_size),

@@ -140,6 +140,10 @@ fn host_that_has_lost_a_condition_stays_cordoned() {
     }
     assert_eq!(rig.first(), (MachineStage::Updating, true));
     assert_eq!(rig.world.cluster.updates.machines[&0].message, "it has lost the condition KvmUsable: m");
+
+    rig.world.apply_ok(steer(RolloutAction::Resume { skip: vec![name("h1")], ignores_window: false }));
+    assert_eq!(rig.first(), (MachineStage::Skipped, true));
+    assert!(rig.world.cluster.updates.machines[&0].message.contains("KvmUsable"));
 }
 
 #[test]

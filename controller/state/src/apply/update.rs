@@ -119,16 +119,11 @@ fn note_channel(
     }
     cluster.put_update_settings(changes, UpdateSettings { found: found.clone(), is_checked: true, ..settings });
     if let Some(rollout) = running_rollout(cluster)
-        && let Some(reason) = withdrawal(cluster, &rollout)
+        && let Some(reason) = cluster.updates.withdrawal(&rollout)
     {
         set_state(cluster, changes, rollout, RolloutState::Failed, reason);
     }
     Ok(())
-}
-
-fn withdrawal(cluster: &Cluster, rollout: &Rollout) -> Option<String> {
-    let release = cluster.updates.settings.as_ref()?.found.index.release(&rollout.version)?;
-    (release.is_withdrawn && !rollout.is_rollback).then(|| format!("version {} was withdrawn", release.version))
 }
 
 fn start(
@@ -192,7 +187,7 @@ fn steer(
         RolloutAction::Pause if rollout.state == RolloutState::Failed => return Ok(()),
         RolloutAction::Pause => RolloutState::Paused,
         RolloutAction::Resume { skip, ignores_window } => {
-            if let Some(reason) = withdrawal(cluster, &rollout) {
+            if let Some(reason) = cluster.updates.withdrawal(&rollout) {
                 return Err(refused(reason));
             }
             skip_machines(cluster, changes, skip)?;
@@ -239,7 +234,11 @@ fn skip_machines(cluster: &mut Cluster, changes: &mut Vec<Change>, names: &[Name
         return Err(refused(format!("{} is a controller, and its update has not ended", busy.meta.name)));
     }
     for machine in skipped.into_iter().filter(|machine| !machine.stage.is_finished()) {
-        set_stage(cluster, changes, machine, MachineStage::Skipped, "an operator has left it out");
+        let message = match machine.message.as_str() {
+            "" => "an operator has left it out".into(),
+            cause => format!("an operator has left it out ({cause})"),
+        };
+        set_stage(cluster, changes, machine, MachineStage::Skipped, &message);
     }
     Ok(())
 }

@@ -64,6 +64,14 @@ async fn update_commands_run_on_drained_machines_and_go_back() {
         world.lab().start_with_env(machine, &[("BERTH_UPDATE_COMMAND", command.to_str().unwrap())]).unwrap();
         world.lab().wait_ready(machine).unwrap();
     }
+    // At least one of the two is closed.
+    let mut warnings = String::new();
+    for day in ["Mon", "Thu"] {
+        berth(world, &format!("update settings --window {day}")).await;
+        warnings += &try_berth(world, "update start --packages --dry-run").await.err;
+    }
+    assert!(warnings.contains("waits for the maintenance window until"), "{warnings}");
+    world.cli().run_ok(&["update", "settings", "--window", "any time"]).await;
     let plan = berth(world, "update start --packages --yes --no-wait").await;
     assert_eq!(plan.matches("it has no update command").count(), 3, "{plan}");
     try_berth(world, "update start --packages --yes").await.assert_failed(1, "BE-2160");
@@ -73,7 +81,8 @@ async fn update_commands_run_on_drained_machines_and_go_back() {
     run_updater(world, dir, "h1").await;
     let failed = try_berth(world, "update status --wait").await;
     failed.assert_failed(1, "BE-6160");
-    assert!(failed.err.contains("E: no space left"), "{}", failed.err);
+    assert!(failed.err.contains("E: no space left") && failed.err.contains("update resume"), "{}", failed.err);
+    assert!(berth(world, "update status").await.contains("it stays cordoned"));
 
     fs::rename(dir.join("h1.fails"), dir.join("reboot-required")).unwrap();
     berth(world, "update rollback --yes --no-wait").await;

@@ -37,7 +37,7 @@ function RolloutCard({ rollout }: { rollout: Rollout }) {
         can("cluster.update", "") && (
           <>
             {isRunning && <Button onClick={() => void pause()}>Pause</Button>}
-            {!isRunning && !hasEnded(rollout) && <Button onClick={opener(Resume, { rollout })}>Resume</Button>}
+            {rollout.canResume && <Button onClick={opener(Resume, { rollout })}>Resume</Button>}
             {rollout.canRollBack && <Button onClick={opener(RollBack, {})}>Roll back</Button>}
             {!hasEnded(rollout) && <Button onClick={opener(Cancel, {})}>Cancel</Button>}
           </>

@@ -6,7 +6,7 @@ import {
   UpdateService,
   type UpdateSettings,
 } from "@/gen/berth/v1/update_pb";
-import { duration, sentence } from "@/lib/format";
+import { dateTime, duration, sentence } from "@/lib/format";
 import { Card, CheckField, FieldRow, Loaded, Notice, SelectField, TextField, useFields } from "@/ui";
 
 import { ChangeForm, type Closable, ConfirmChange } from "../shared/Change";
@@ -101,6 +101,9 @@ export function Start({ version, onClose }: Closable & { version: string }) {
         {(plan) => (
           <>
             <p>Each machine is drained, updated and checked. This takes about {duration(plan.durationMs)}.</p>
+            {plan.windowOpensAtMs !== undefined && !values.now && (
+              <Notice tone="info">It waits for the maintenance window until {dateTime(plan.windowOpensAtMs)}.</Notice>
+            )}
             {plan.warnings.map((warning) => (
               <Notice key={warning} tone="warn">
                 {sentence(warning)}
