@@ -100,7 +100,7 @@ pub fn late_and_broken_version(seed: u64) {
     assert_eq!((restarts, story.cordoned(), story.rollout().state), (1, 0, RolloutState::Cancelled));
 }
 
-/// A withdrawal stops the rollout, an older index does not undo that, and the machines go back.
+/// A withdrawal stops the rollout, an older index does not undo that even if it is renewed, and the machines go back.
 pub fn withdrawn_version(seed: u64) {
     let mut story = Story::new(6, seed);
     story.set_clocks(14 * DAY);
@@ -113,6 +113,11 @@ pub fn withdrawn_version(seed: u64) {
     story.systems.site().index = earlier;
     story.configure(None);
     assert!(story.state().updates.offered_release("2").is_err_and(|reason| reason.contains("is not newer")));
+    story.systems.site().index.sequence += 2;
+    for _ in 0..2 {
+        story.configure(None);
+        assert!(story.state().updates.offered_release("2").is_err_and(|reason| reason.contains("was withdrawn")));
+    }
     story.run_until("no machine is under way", |story| !story.state().updates.is_active());
     story.steer(RolloutAction::RollBack);
     story.run_until("the rollback is done", |story| story.rollout().state == RolloutState::Done);

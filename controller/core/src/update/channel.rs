@@ -16,7 +16,8 @@ pub(crate) fn channel_note(
     now: Timestamp,
 ) -> Option<UpdateCommand> {
     let mut found = ChannelState { index: settings.found.index.clone(), ..ChannelState::default() };
-    let offered = read.and_then(|index| {
+    let offered = read.and_then(|mut index| {
+        keep_withdrawals(&mut index, &found.index);
         index.check_follows(&found.index)?;
         // Its withdrawals count whatever the time is.
         found.index = index;
@@ -29,6 +30,16 @@ pub(crate) fn channel_note(
     limit_text(&mut found.problem);
     let is_new = !settings.is_checked || found != settings.found;
     is_new.then_some(UpdateCommand::NoteChannel { generation: settings.meta.generation, found })
+}
+
+/// A source that was restored from an older copy and renewed does not know them.
+fn keep_withdrawals(index: &mut ChannelIndex, accepted: &ChannelIndex) {
+    for withdrawn in accepted.releases.iter().filter(|release| release.is_withdrawn) {
+        match index.releases.iter_mut().find(|release| release.version == withdrawn.version) {
+            Some(release) => release.is_withdrawn = true,
+            None => index.releases.push(withdrawn.clone()),
+        }
+    }
 }
 
 /// The number of hosts with each version.
