@@ -393,3 +393,11 @@ async fn new_leader_ends_drain_at_its_deadline() {
     assert_eq!(states, [DrainState::Running, DrainState::Expired]);
     assert_eq!(member.proposed_command_names().iter().filter(|name| **name == "EvacuateVm").count(), 1);
 }
+
+#[test]
+fn metrics_show_the_drain_that_only_ceph_holds() {
+    let mut world = World::with_ceph();
+    world.apply_ok(start_drain(1));
+    let metrics = MobilityMetrics::of(&world.cluster, world.now);
+    assert_eq!((metrics.drains[0].remaining_vms, metrics.drains[0].waits_for_ceph), (0, true));
+}

@@ -47,7 +47,8 @@ impl MobilityMetrics {
                 // An expired drain still lists VMs that an operator has stopped or moved since.
                 let vms = drain.remaining.iter().filter_map(|entry| view.vms.get(&entry.vm));
                 let remaining_vms = vms.filter(|vm| !has_expired || view.needs_host(vm, drain.host)).count() as u64;
-                let (host, waits_for_ceph) = (drain.meta.name.clone(), !drain.waits_for.is_empty());
+                let waits_for_ceph = remaining_vms == 0 && !drain.is_partial && view.ceph_depends_on(drain.host);
+                let host = drain.meta.name.clone();
                 metrics.drains.push(DrainMetrics { host, has_expired, remaining_vms, waits_for_ceph });
             }
         }
