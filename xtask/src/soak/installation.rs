@@ -87,7 +87,15 @@ pub(super) fn appliance_phases() -> Vec<Phase> {
         tests("network boot and bad answers", "netboot"),
         tests("three machines", "cluster"),
         tests("power cuts and updates", "updates"),
-        tests("rollouts from release 0.2 on", "rollout").with("BERTH_RELEASED", released.display()),
+        with_slow_clocks(tests("rollouts from release 0.2 on", "rollout")).with("BERTH_RELEASED", released.display()),
         tests("offline bundle", "bundle"),
     ]
+}
+
+/// With two CPUs, three machines and a guest miss their timeouts unless all clocks run at a fifth of the real speed.
+fn with_slow_clocks(tests: Phase) -> Phase {
+    tests
+        .arg("--config=target.'cfg(unix)'.runner=['faketime','-m','-f','+0 x0.2']".to_owned())
+        .with("NO_FAKE_STAT", 1)
+        .with("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1")
 }
