@@ -175,4 +175,18 @@ mod tests {
         Receiver::open(dir.path()).unwrap();
         assert!(fs::read(dir.path().join(INCOMPLETE)).unwrap().is_empty(), "an interrupted one is replaced");
     }
+
+    #[test]
+    fn start_of_the_image_drops_orders_but_not_their_outcome() {
+        let rules = "../../images/appliance/mkosi.extra/usr/lib/tmpfiles.d/berth-appliance.conf";
+        let rules = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(rules)).unwrap();
+        let removals = rules.lines().filter(|line| line.starts_with(['r', 'R']));
+        let removed: Vec<_> = removals.filter_map(|line| line.split_whitespace().nth(1)).collect();
+        for directory in DIRECTORIES.map(Path::new) {
+            for name in [INCOMPLETE, UPDATE, orders::ORDER, orders::UPDATE, orders::OUTCOME] {
+                let is_removed = removed.iter().any(|path| directory.join(name).starts_with(path));
+                assert_eq!(is_removed, name != orders::OUTCOME, "{name}");
+            }
+        }
+    }
 }

@@ -57,7 +57,7 @@ impl RunUpdate {
         Ok(outcome.error.unwrap_or_else(|| "updated this machine".into()) + "\n")
     }
 
-    /// After a power cut the order is still there, and is executed again.
+    /// After a power cut the order is executed again. The system image drops it at its start, and the leader repeats it.
     fn execute(&self, update: impl FnOnce(&UpdateOrder) -> Result<()>) -> Result<Option<Outcome>> {
         let path = self.directory.join(ORDER);
         let Some(order) = orders::read_json::<UpdateOrder>(&path) else {
