@@ -56,8 +56,9 @@ impl FromStr for MaintenanceWindow {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        parse(&text.to_lowercase().replace('–', "-"))
-            .ok_or("a window has days or two different times in UTC: 'Sat,Sun 22:00-04:00', '02:00-04:00' or 'Sun'")
+        parse(&text.to_lowercase().replace('–', "-")).ok_or(
+            "a window has days, two different times in UTC, or both: 'Sun', '02:00-04:00', 'Sat,Sun 22:00-04:00'",
+        )
     }
 }
 
@@ -69,11 +70,14 @@ fn parse(text: &str) -> Option<MaintenanceWindow> {
     let (named_days, times) = text.split_at(first_digit);
     let (opens, closes) = times.split_once('-')?;
     let (opens, closes) = (parse_minute(opens)?, parse_minute(closes)?);
-    let days = if matches!(named_days.trim(), "" | "daily") { EVERY_DAY } else { parse_days(named_days)? };
+    let days = if named_days.trim().is_empty() { EVERY_DAY } else { parse_days(named_days)? };
     (opens != closes && opens < MINUTES_PER_DAY).then_some(MaintenanceWindow { days, opens, closes })
 }
 
 fn parse_days(text: &str) -> Option<u32> {
+    if text.trim() == "daily" {
+        return Some(EVERY_DAY);
+    }
     let number = |name: &str| DAYS.iter().position(|day| name.len() >= 2 && day.to_lowercase().starts_with(name));
     let mut days = 0;
     for range in text.split(',') {
@@ -88,7 +92,8 @@ fn parse_days(text: &str) -> Option<u32> {
 }
 
 fn parse_minute(text: &str) -> Option<u32> {
-    let (hour, minute) = text.trim().split_once(':')?;
+    // 1:5 could mean 1:05 or 1:50.
+    let (hour, minute) = text.trim().split_once(':').filter(|(_, minute)| minute.len() == 2)?;
     let (hour, minute): (u32, u32) = (hour.parse().ok()?, minute.parse().ok()?);
     (hour < 24 && minute < 60 || (hour, minute) == (24, 0)).then(|| hour * 60 + minute)
 }
@@ -116,10 +121,11 @@ mod tests {
             ("Sat-Mon 22:00-04:00", "Mon,Sat,Sun 22:00-04:00 UTC"),
             ("Sun", "Sun 00:00-24:00 UTC"),
             ("Daily 1:00-2:00", "01:00-02:00 UTC"),
+            ("daily", "00:00-24:00 UTC"),
         ] {
             assert_eq!(text.parse::<MaintenanceWindow>().unwrap().to_string(), shown);
         }
-        for text in ["", "Sat night", "S 1:00-2:00", "1:00-1:00", "1:00-25:00", "1:00-2:00 CET"] {
+        for text in ["", "Sat night", "S 1:00-2:00", "1:00-1:00", "1:00-25:00", "1:5-2:00", "1:00-2:00 CET"] {
             text.parse::<MaintenanceWindow>().unwrap_err();
         }
     }
