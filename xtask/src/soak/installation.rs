@@ -88,6 +88,7 @@ pub(super) fn appliance_phases() -> Vec<Phase> {
         tests("three machines", "cluster"),
         tests("power cuts and updates", "updates"),
         with_slow_clocks(tests("rollouts from release 0.2 on", "rollout")).with("BERTH_RELEASED", released.display()),
+        with_slow_clocks(tests("Ceph", "ceph")),
         tests("offline bundle", "bundle"),
     ]
 }

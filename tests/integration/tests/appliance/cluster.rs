@@ -1,7 +1,7 @@
 //! Three machines from one stick, each with another kind of network connection.
 
 use crate::machine::Machine;
-use crate::site::{Site, nic};
+use crate::site::{Site, THREE_MEMBERS, nic};
 
 const ANSWERS: &str = r#"
 disk = "auto"
@@ -26,7 +26,7 @@ network.vlan = 42
 #[test]
 fn three_machines_from_one_stick_run_a_vm() {
     let site = Site::new();
-    site.create_cluster_files("--name m1 --address 10.0.0.1 --member m2=10.0.0.2 --member m3=10.0.0.3");
+    site.create_cluster_files(THREE_MEMBERS);
     let stick = site.stick(ANSWERS);
     let mut machines = [
         Machine::new(&site, "m1", &[&stick, &nic(1)]),

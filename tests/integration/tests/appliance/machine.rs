@@ -9,15 +9,13 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crate::site::Site;
-use crate::{command, wait_until};
+use crate::{TIMEOUT, command, wait_until};
 
-/// The second serial port has a shell, only to read the log after a failure. The rest is for slow emulation.
+/// The second serial port has a shell, which a real machine lacks. The rest is for slow emulation.
 pub(crate) const KERNEL_OPTIONS: &str = "systemd.debug_shell=ttyS1 mitigations=off tsc=reliable init_on_alloc=0 norandmaps \
     systemd.default_device_timeout_sec=600";
 const QEMU_ARGS: &str = "
-    -nodefaults -display none -accel tcg,thread=multi -cpu max,la57=off -machine q35 -m 4G
-    -object memory-backend-ram,id=near,size=2G -numa node,nodeid=0,memdev=near
-    -object memory-backend-ram,id=far,size=2G -numa node,nodeid=1,memdev=far
+    -nodefaults -display none -accel tcg,thread=multi -cpu max,la57=off -machine q35
     -drive if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/OVMF_CODE_4M.fd
     -drive if=pflash,format=raw,file=firmware
     -drive if=none,id=disk,format=raw,file=disk,cache=unsafe,discard=unmap -device virtio-blk-pci,drive=disk
@@ -37,6 +35,7 @@ pub(crate) struct Machine {
     directory: PathBuf,
     /// QEMU arguments of NICs and further disks.
     devices: String,
+    pub(crate) gib_per_node: u32,
     qemu: Option<Process>,
     /// Length of the console's output that earlier calls have waited for.
     seen: usize,
@@ -48,7 +47,7 @@ impl Machine {
         fs::create_dir(&directory).unwrap();
         fs::copy("/usr/share/OVMF/OVMF_VARS_4M.fd", directory.join("firmware")).unwrap();
         File::create(directory.join("disk")).unwrap().set_len(16 << 30).unwrap();
-        Self { directory, devices: devices.join(" "), qemu: None, seen: 0 }
+        Self { directory, devices: devices.join(" "), gib_per_node: 2, qemu: None, seen: 0 }
     }
 
     pub(crate) fn disk(&self) -> PathBuf {
@@ -82,7 +81,12 @@ impl Machine {
     /// while they wait for each other.
     pub(crate) fn power_cycle_with(&mut self, add_arguments: impl FnOnce(&mut Command) -> &mut Command) {
         self.power_off();
-        let mut qemu = command("qemu-system-x86_64", &format!("{QEMU_ARGS} {}", self.devices));
+        let (node, total) = (self.gib_per_node, 2 * self.gib_per_node);
+        let memory = format!(
+            "-m {total}G -object memory-backend-ram,id=near,size={node}G -numa node,nodeid=0,memdev=near \
+             -object memory-backend-ram,id=far,size={node}G -numa node,nodeid=1,memdev=far"
+        );
+        let mut qemu = command("qemu-system-x86_64", &format!("{QEMU_ARGS} {memory} {}", self.devices));
         qemu.args(["-smbios", &format!("type=11,value=io.systemd.stub.kernel-cmdline-extra={KERNEL_OPTIONS}")]);
         let console = File::create(self.directory.join("console")).unwrap();
         add_arguments(&mut qemu).current_dir(&self.directory).stdin(Stdio::piped()).stdout(console);
@@ -112,6 +116,17 @@ impl Machine {
 
     pub(crate) fn type_line(&mut self, line: &str) {
         writeln!(self.qemu.as_mut().unwrap().0.stdin.as_mut().unwrap(), "{line}").unwrap();
+    }
+
+    /// Runs a command that must succeed.
+    pub(crate) fn run_in_shell(&self, command: &str) {
+        let mut shell = UnixStream::connect(self.directory.join("shell")).unwrap();
+        shell.set_read_timeout(Some(TIMEOUT)).unwrap();
+        // The quotes keep the echo of this line from looking like the answer.
+        writeln!(shell, "{command}; echo exit''-status $?").unwrap();
+        let mut lines = BufReader::new(shell).lines().map(Result::unwrap);
+        let answer = lines.find(|line| line.contains("exit-status")).unwrap();
+        assert!(answer.contains("exit-status 0"), "{command}: {answer}");
     }
 
     fn print_journal(&self) -> std::io::Result<()> {

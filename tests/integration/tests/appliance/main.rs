@@ -6,6 +6,7 @@
 #![expect(clippy::print_stdout, reason = "the test runner shows the progress")]
 
 mod bundle;
+mod ceph;
 mod cluster;
 mod machine;
 mod netboot;

@@ -12,32 +12,19 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use serde_json::Value;
 
 use crate::machine::Machine;
-use crate::site::{OWN_ADDRESS, Site, nic};
+use crate::site::{OWN_ADDRESS, Site, THREE_ANSWERS, THREE_MEMBERS, nic};
 use crate::{built, command, output, wait_until};
 
-const ANSWERS: &str = r#"
-disk = "auto"
-role = "both"
-cluster.files = "cluster"
-machine."52:54:00:00:00:01" = { name = "m1", network.address = "10.0.0.1/24" }
-machine."52:54:00:00:00:02" = { name = "m2", network.address = "10.0.0.2/24" }
-machine."52:54:00:00:00:03" = { name = "m3", network.address = "10.0.0.3/24" }
-"#;
 const GUEST_ADDRESS: &str = "10.0.0.100";
 const USER_DATA: &str = "#!/bin/sh\nwhile true; do nc -l -p 7 -e cat /proc/sys/kernel/random/boot_id; done &\n";
 /// Pings in a row, one a second. A switch takes seconds under two layers of emulation, and a restart minutes.
 const MAX_LOST_PINGS: usize = 30;
 
-/// Runs a command that must succeed, and shows its progress.
-fn berth(site: &Site, arguments: &str) {
-    assert!(site.berth(arguments).status().unwrap().success(), "berth {arguments}");
-}
-
 fn install_release(site: &Site) -> [Machine; 3] {
     let released = std::env::var("BERTH_RELEASED").expect("`./x soak appliance` sets it");
-    let init = "init --out cluster --name m1 --address 10.0.0.1 --member m2=10.0.0.2 --member m3=10.0.0.3";
+    let init = &format!("init --out cluster {THREE_MEMBERS}");
     output(command(Path::new(&released).join("berth-controller"), init).current_dir(site.path("")));
-    let stick = site.stick_of_version("0.2", ANSWERS);
+    let stick = site.stick_of_version("0.2", THREE_ANSWERS);
     let mut machines = [1, 2, 3].map(|number| Machine::new(site, &format!("m{number}"), &[&stick, &nic(number)]));
     for machine in &mut machines {
         machine.power_cycle_with(|qemu| qemu);
@@ -53,9 +40,9 @@ fn install_release(site: &Site) -> [Machine; 3] {
 fn start_guest(site: &Site) {
     fs::write(site.path("user-data"), USER_DATA).unwrap();
     let options = "--cpus 1 --memory 128MiB --performance standard";
-    berth(site, &format!("vm create web --image tiny {options} --user-data user-data --wait-timeout 15m"));
-    berth(site, &format!("address pool create outside --range {GUEST_ADDRESS}/32"));
-    berth(site, "address attach web");
+    site.run_berth(&format!("vm create web --image tiny {options} --user-data user-data --wait-timeout 15m"));
+    site.run_berth(&format!("address pool create outside --range {GUEST_ADDRESS}/32"));
+    site.run_berth("address attach web");
 }
 
 fn boot_id() -> String {
@@ -75,7 +62,7 @@ fn publish(site: &Site, version: &str) {
     let server = Server::start_at(OWN_ADDRESS, move |request, stream| {
         respond(stream, 200, &[], &fs::read(source.join(request.target.trim_start_matches('/'))).unwrap());
     });
-    berth(site, &format!("update settings --source {} --channel beta", server.url));
+    site.run_berth(&format!("update settings --source {} --channel beta", server.url));
 }
 
 /// Pings the guest once a second, and sends for each ping whether it was answered.
@@ -122,7 +109,7 @@ fn cluster_of_the_last_release_is_updated_under_its_guest() {
 
     let pings = start_pings();
     publish(site, "1.1");
-    berth(site, "update start --yes");
+    site.run_berth("update start --yes");
     site.wait_for("host list --output json", "berth-system 1.1", 3);
     assert_eq!(boot_id(), first_boot);
     assert_answered(&pings);

@@ -13,6 +13,16 @@ use crate::{built, command, output, partition_offset, wait_until};
 
 /// Address of the operator's computer.
 pub(crate) const OWN_ADDRESS: &str = "10.0.0.254";
+/// Options of `berth-controller init` for three machines, and their answers.
+pub(crate) const THREE_MEMBERS: &str = "--name m1 --address 10.0.0.1 --member m2=10.0.0.2 --member m3=10.0.0.3";
+pub(crate) const THREE_ANSWERS: &str = r#"
+disk = "auto"
+role = "both"
+cluster.files = "cluster"
+machine."52:54:00:00:00:01" = { name = "m1", network.address = "10.0.0.1/24" }
+machine."52:54:00:00:00:02" = { name = "m2", network.address = "10.0.0.2/24" }
+machine."52:54:00:00:00:03" = { name = "m3", network.address = "10.0.0.3/24" }
+"#;
 
 pub(crate) struct Site {
     directory: tempfile::TempDir,
@@ -100,6 +110,11 @@ impl Site {
 
     pub(crate) fn berth(&self, arguments: &str) -> Command {
         self.program("berth", &format!("--timeout 5m {arguments}"))
+    }
+
+    /// Runs a command that must succeed, and shows its progress.
+    pub(crate) fn run_berth(&self, arguments: &str) {
+        assert!(self.berth(arguments).status().unwrap().success(), "berth {arguments}");
     }
 
     /// Waits until the output of a command contains a text this many times.

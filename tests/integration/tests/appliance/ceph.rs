@@ -1,0 +1,51 @@
+//! Ceph on three machines with the system image, one of which loses its power.
+
+use std::fs::File;
+
+use crate::machine::Machine;
+use crate::site::{Site, THREE_ANSWERS, THREE_MEMBERS, nic};
+
+/// Ceph measures each new disk, and a manager loads all modules, also those that are off. Either takes emulated CPUs many minutes.
+const SHORTCUTS: &str = "cp -a /usr/share/ceph/mgr /var/mgr && cd /var/mgr \
+    && rm -r alerts influx insights localpool mirroring nfs osd_* prometheus restful selftest snap_schedule stats \
+    telegraf test_* zabbix && python3 -m compileall -q -l . \
+    && echo 'CEPH_ARGS=\"--osd-mclock-skip-benchmark=true --mgr-module-path=/var/mgr\"' >> /etc/default/ceph";
+
+fn start_installation(site: &Site, stick: &str, number: u8) -> Machine {
+    let disk = "-drive if=none,id=data,format=raw,file=data,cache=unsafe -device virtio-blk-pci,drive=data";
+    let mut machine = Machine::new(site, &format!("m{number}"), &[stick, &nic(number), disk]);
+    File::create(machine.disk().with_file_name("data")).unwrap().set_len(10 << 30).unwrap();
+    machine.gib_per_node = 4;
+    machine.power_cycle_with(|qemu| qemu);
+    machine
+}
+
+#[test]
+fn ceph_returns_with_its_machine() {
+    let site = &Site::new();
+    site.create_cluster_files(THREE_MEMBERS);
+    let stick = site.stick(&THREE_ANSWERS.replace("auto", "/dev/vda"));
+    let mut machines = [1, 2, 3].map(|number| start_installation(site, &stick, number));
+    for machine in &mut machines {
+        machine.wait_for_console("berth-hostd       active");
+        machine.run_in_shell(SHORTCUTS);
+    }
+    site.wait_for("host list", "Alive", 3);
+    site.run_berth("ceph init m1 m2 m3 --disk-memory 1280MiB");
+    for waiting in ["--no-wait", "--wait"] {
+        for host in ["m1", "m2", "m3"] {
+            site.run_berth(&format!("ceph add-disk {host} /dev/vdb {waiting}"));
+        }
+    }
+    let options = "--cpus 1 --memory 128MiB --performance standard --class ceph --tpm";
+    site.run_berth(&format!("vm create db --image tiny {options} --wait-timeout 15m"));
+
+    site.run_berth("host drain m3");
+    machines[2].power_cycle_with(|qemu| qemu);
+    machines[2].wait_for_console("berth-hostd       active");
+    site.run_berth("host uncordon m3");
+    // It is done only when the monitor and the disk of m3 work again.
+    site.run_berth("host drain m2 --yes");
+    site.wait_for("ceph status --output json", r#""state": "Up""#, 3);
+    site.wait_for("vm list", "Running", 1);
+}
