@@ -1,8 +1,9 @@
-//! Ceph on three machines with the system image, one of which loses its power.
+//! Ceph on three machines with the system image. One loses its power, and then all are updated.
 
 use std::fs::File;
 
 use crate::machine::Machine;
+use crate::rollout::publish;
 use crate::site::{Site, THREE_ANSWERS, THREE_MEMBERS, nic};
 
 /// Ceph measures each new disk, and a manager loads all modules, also those that are off. Either takes emulated CPUs many minutes.
@@ -21,7 +22,7 @@ fn start_installation(site: &Site, stick: &str, number: u8) -> Machine {
 }
 
 #[test]
-fn ceph_returns_with_its_machine() {
+fn ceph_survives_a_power_cut_and_a_rollout() {
     let site = &Site::new();
     site.create_cluster_files(THREE_MEMBERS);
     let stick = site.stick(&THREE_ANSWERS.replace("auto", "/dev/vda"));
@@ -44,8 +45,12 @@ fn ceph_returns_with_its_machine() {
     machines[2].power_cycle_with(|qemu| qemu);
     machines[2].wait_for_console("berth-hostd       active");
     site.run_berth("host uncordon m3");
-    // It is done only when the monitor and the disk of m3 work again.
-    site.run_berth("host drain m2 --yes");
+    site.wait_for("host list", "Alive", 3);
+
+    // Each drain is done only when the monitors and disks of the other machines work again.
+    publish(site, "1.1");
+    site.run_berth("update start --yes");
+    site.wait_for("host list --output json", "berth-system 1.1", 3);
     site.wait_for("ceph status --output json", r#""state": "Up""#, 3);
     site.wait_for("vm list", "Running", 1);
 }

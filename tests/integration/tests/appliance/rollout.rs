@@ -55,7 +55,7 @@ fn boot_id() -> String {
     id
 }
 
-fn publish(site: &Site, version: &str) {
+pub(crate) fn publish(site: &Site, version: &str) {
     let mut publish = site.program("berth-appliance", "publish source --update-key");
     output(publish.arg(built("key")).arg(built(&format!("berth-{version}.update"))));
     let source = site.path("source");
