@@ -166,7 +166,7 @@ impl PlanningBasis {
 
 impl Cluster {
     /// Newest cluster version that this program supports. `docs/formats.md` lists what each version adds.
-    pub const NEWEST_VERSION: u32 = 3;
+    pub const NEWEST_VERSION: u32 = 4;
 
     pub fn vm_by_name(&self, project: &Name, name: &Name) -> Option<&Arc<Vm>> {
         self.vm_uids_by_name.get(&(project.clone(), name.clone())).and_then(|uid| self.vms.get(uid))
