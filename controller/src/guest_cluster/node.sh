@@ -1,6 +1,7 @@
 #!/bin/bash
 # Makes this machine a node of its cluster. systemd runs it at every boot, and again after a failure.
-# The leader reads the lines that start with "berth-node:" from the serial console.
+# The leader reads the lines that start with "berth-node:" from the serial console. The last two tell it that kubeadm has ended, so
+# their words must stay (`NodeConsole::has_kubeadm_ended`).
 set -euo pipefail
 export PATH=$PATH:/opt/bin
 OWN=/etc/berth/node IMAGE=/etc/berth/image DONE=/var/lib/berth-node
@@ -68,9 +69,28 @@ wait_for_api() {
     until api_answers; do sleep 5; done
 }
 
+# Whether an interrupted attempt has made this node a member of etcd, which may vote and may have the only copy of the data.
+has_etcd() { [ -e /etc/kubernetes/manifests/etcd.yaml ] || [ -e /var/lib/etcd/member ]; }
+
+# Runs kubeadm again over what exists (invariant: No member is reset). If that never succeeds, the leader replaces the node.
+resume() {
+    if [ -e $DONE/founding ]; then
+        say "kubeadm init, resumed"
+        run kubeadm init --config $OWN/init.yaml --skip-phases preflight,addon --skip-token-print
+        touch $DONE/founded
+        return
+    fi
+    say "kubeadm join, resumed"
+    # The checks take this node's own files, Node and stopped member for those of another.
+    local skipped=preflight,check-etcd
+    [ ! -s /etc/kubernetes/kubelet.conf ] || skipped+=,kubelet-start
+    run kubeadm join --config $OWN/join.yaml --skip-phases $skipped
+}
+
 # Removes what an interrupted attempt has left, and puts the cluster's keys in place.
 begin() {
     [ ! -e $DONE/begun ] || run kubeadm reset --force
+    rm -f $DONE/founding
     touch $DONE/begun
     mkdir -p $OWN/patches /etc/kubernetes
     [ "$ROLE" != worker ] || return 0
@@ -90,6 +110,8 @@ become_node() {
     # A founder that has lost its disk must not found a second cluster. The deadline also holds while the API server is down.
     if [ "$ROLE" = founder ] && [ "$(date +%s)" -lt "$FOUND_UNTIL" ] && ! api_answers; then
         say "kubeadm init"
+        touch $DONE/founding
+        sync
         run kubeadm init --config $OWN/init.yaml --skip-phases addon --skip-token-print
         touch $DONE/founded
         return
@@ -121,10 +143,10 @@ mkdir -p $DONE
 run prepare_network
 if [ ! -e $DONE/joined ] && [ ! -e $DONE/founded ]; then
     systemctl --quiet enable kubelet containerd
-    become_node
+    if [ -e $DONE/begun ] && has_etcd; then resume; else become_node; fi
 fi
 if [ -e $DONE/founded ] && [ ! -e $DONE/joined ]; then
-    # Without its marker, a power cut would make this node reset a cluster that works.
+    # The leader relies on the marker as soon as it reads the next line.
     sync
     install_addons
 fi

@@ -1,5 +1,7 @@
 //! The Nodes of a guest cluster: their tokens, labels and taints, and their drain.
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use berth_control::guest_cluster::SurveyedNode;
@@ -16,19 +18,34 @@ use crate::environment::now;
 pub(super) const NODES: &str = "/api/v1/nodes";
 /// An hour, and another in case the clock of the guest is ahead.
 const TOKEN_LIFETIME: Millis = Millis(2 * 3600 * 1000);
+/// The static pods that kubeadm gives a control-plane node.
+const STATIC_PODS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 
 pub(super) async fn survey(api: &mut Client) -> Result<Vec<SurveyedNode>, String> {
+    let (path, query) = ("/api/v1/namespaces/kube-system/pods", "labelSelector=tier%3Dcontrol-plane&");
+    let ready_pods: BTreeSet<_> = api.list(path, query, ready_static_pod).await?.into_iter().collect();
     let surveyed = |node: &Value| {
         let is_ready = is_ready(node);
+        // Not cleaned, which could change it: it is only compared.
+        let name: String = node["metadata"]["name"].as_str()?.chars().take(253).collect();
         Some(SurveyedNode {
-            // Not cleaned, which could change it: it is only compared.
-            name: node["metadata"]["name"].as_str()?.chars().take(253).collect(),
+            unready_static_pod: STATIC_PODS.into_iter().find(|pod| !ready_pods.contains(&(name.clone(), *pod))),
+            name,
             is_ready,
             message: if is_ready { String::new() } else { text(&ready_condition(node)["message"]) },
             version: text(&node["status"]["nodeInfo"]["kubeletVersion"]).chars().take(40).collect(),
         })
     };
     api.list(NODES, "", surveyed).await
+}
+
+/// Its node, and which one it is.
+pub(super) fn ready_static_pod(pod: &Value) -> Option<(String, &'static str)> {
+    let metadata = &pod["metadata"];
+    let is_static = !metadata["annotations"]["kubernetes.io/config.mirror"].is_null();
+    let component = STATIC_PODS.into_iter().find(|name| metadata["labels"]["component"] == *name)?;
+    let node = pod["spec"]["nodeName"].as_str()?.chars().take(253).collect();
+    (is_static && is_ready(pod)).then_some((node, component))
 }
 
 pub(super) async fn admit(call: &Call<'_>, api: &mut Client, name: &Name) -> Result<(), String> {
@@ -152,10 +169,11 @@ fn token_path(call: &Call<'_>, node: &Name) -> String {
     format!("/api/v1/namespaces/kube-system/secrets/bootstrap-token-{}", call.keys.join_token(node).id)
 }
 
-fn ready_condition(node: &Value) -> &Value {
-    items(&node["status"]["conditions"]).iter().find(|condition| condition["type"] == "Ready").unwrap_or(&Value::Null)
+/// Of a Node or a pod.
+fn ready_condition(object: &Value) -> &Value {
+    items(&object["status"]["conditions"]).iter().find(|condition| condition["type"] == "Ready").unwrap_or(&Value::Null)
 }
 
-fn is_ready(node: &Value) -> bool {
-    ready_condition(node)["status"] == "True"
+fn is_ready(object: &Value) -> bool {
+    ready_condition(object)["status"] == "True"
 }

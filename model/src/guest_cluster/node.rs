@@ -53,7 +53,7 @@ pub enum NodeStage {
     /// Its VM exists, but its token is not valid yet.
     Waiting,
     Joining,
-    /// It has been ready.
+    /// Its kubeadm has ended, and it has been ready.
     Joined,
     /// Its pods are evicted.
     Draining,

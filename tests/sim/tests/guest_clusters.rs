@@ -3,7 +3,7 @@
 use berth_model::Millis;
 use berth_model::guest_cluster::{GuestClusterPhase, GuestClusterStatus, NodeStage};
 use berth_model::testing::{host_uid, name};
-use berth_sim::guest_cluster::{Fault, NEW_IMAGE, Simulation, Work, run, run_each_step, run_random};
+use berth_sim::guest_cluster::{Fault, NEW_IMAGE, NodeScript, Simulation, Work, run, run_each_step, run_random};
 use berth_state::testing::drain::start_drain;
 use berth_state::{Body, HostPatch, Precondition};
 
@@ -102,6 +102,46 @@ fn single_control_plane_node_is_upgraded() {
     expect(simulation.run_until_ready());
     expect(simulation.upgrade(NEW_IMAGE));
     expect(simulation.run_until_ready());
+    expect(simulation.check_guest());
+}
+
+#[test]
+fn predecessor_stays_while_its_successor_fails() {
+    let (today, of_0_3) = (NodeScript::default(), NodeScript { resets: true, ..NodeScript::default() });
+    let (broken, scheduler) = (Simulation::IMAGE_WITHOUT_SCHEDULER, "its static pod kube-scheduler is not ready");
+    for (script, image, reason) in [
+        (today, broken, scheduler),
+        (of_0_3, broken, scheduler),
+        (NodeScript { ignores_scheduler: true, ..today }, broken, scheduler),
+        (NodeScript { fails_late: true, ..today }, NEW_IMAGE, "it is at the step \"Registered\""),
+        (NodeScript { fails_late: true, ..of_0_3 }, NEW_IMAGE, "it is at the step \"Registered\""),
+        (NodeScript { fails_late: true, is_unheard: true, ..of_0_3 }, NEW_IMAGE, "it is at the step"),
+    ] {
+        let mut simulation = ready(1, 0);
+        let before = names(&simulation);
+        simulation.set_script(script);
+        expect(simulation.upgrade(image));
+        expect(simulation.run_until(reason, |status| status.nodes.iter().any(|node| node.message.contains(reason))));
+        // Beyond the replacement of the first successor.
+        expect(simulation.run_for(1500));
+        let status = expect(simulation.status());
+        let joined = status.nodes.iter().filter(|node| node.stage == NodeStage::Joined);
+        assert_eq!(joined.map(|node| node.name.to_string()).collect::<Vec<_>>(), before, "{script:?}");
+
+        simulation.set_script(NodeScript { resets: script.resets, ..today });
+        expect(simulation.upgrade(NEW_IMAGE));
+        expect(simulation.run_until_ready());
+        expect(simulation.check_guest());
+    }
+}
+
+#[test]
+fn node_whose_console_is_lost_joins_later() {
+    let mut simulation = Simulation::new(1);
+    simulation.set_script(NodeScript { is_unheard: true, ..NodeScript::default() });
+    expect(simulation.create(1, 1));
+    expect(simulation.run_until_ready());
+    assert!((330..600).contains(&simulation.elapsed()), "{}", simulation.elapsed());
     expect(simulation.check_guest());
 }
 

@@ -28,9 +28,10 @@ pub(super) fn next_task(facts: Facts<'_>, addons_key: Option<&str>, is_survey_fr
         let name = node.name.clone();
         let succeeded_at =
             |task: &Task| findings.results.get(task).filter(|(_, result)| result.is_ok()).map(|(at, _)| *at);
+        let has_joined = || survey.is_ready(view, node) && facts.of(node).has_kubeadm_ended(Pace::of(cluster), now);
         tasks.extend(match node.stage {
             NodeStage::Waiting | NodeStage::Joined => None,
-            NodeStage::Joining if survey.is_ready(view, node) => Some(Task::Welcome(name)),
+            NodeStage::Joining if has_joined() => Some(Task::Welcome(name)),
             NodeStage::Joining if node.is_founder => None,
             NodeStage::Joining => Some(Task::Admit(name))
                 .filter(|task| succeeded_at(task).is_none_or(|at| elapsed(at, now) >= ADMISSION_INTERVAL)),

@@ -26,17 +26,21 @@ pub(super) struct Pace {
     pub(super) idle: Millis,
     /// A step that takes longer hangs.
     pub(super) step: Millis,
+    /// Longer than kubeadm waits for anything once the node is registered.
+    pub(super) kubeadm: Millis,
     /// A node that has not joined after this time is replaced.
     pub(super) join: Millis,
 }
 
 impl Pace {
     pub(super) const fn of(cluster: &GuestCluster) -> Self {
-        let [busy, idle, step, join] = if cluster.spec.is_slow { [20, 30, 900, 5400] } else { [3, 15, 180, 1200] };
+        let [busy, idle, step, kubeadm, join] =
+            if cluster.spec.is_slow { [20, 30, 900, 2700, 5400] } else { [3, 15, 180, 330, 1200] };
         Self {
             busy: Millis::seconds(busy),
             idle: Millis::seconds(idle),
             step: Millis::seconds(step),
+            kubeadm: Millis::seconds(kubeadm),
             join: Millis::seconds(join),
         }
     }
@@ -87,6 +91,8 @@ pub(super) struct NodeFindings {
     pub(super) gone_since: Option<Millis>,
     /// Only counts while the API server answers.
     pub(super) unready_since: Option<Millis>,
+    /// Since when all surveys have found it ready.
+    ready_since: Option<Millis>,
     pub(super) console: Option<Reading>,
     pub(super) is_reading: bool,
 }
@@ -95,6 +101,8 @@ pub(super) struct Reading {
     pub(super) at: Millis,
     pub(super) console: NodeConsole,
     step_since: Millis,
+    /// Whether the step is from this reading, and not from an earlier one.
+    has_own_step: bool,
     /// The end of the console, and when it was taken, once the step hangs.
     pub(super) shown: Option<(Millis, String)>,
 }
@@ -154,9 +162,13 @@ impl Survey {
         is_cut_off || !self.knows_health(view, cluster)
     }
 
+    pub(super) fn votes(&self, view: &Cluster, node: &GuestNode) -> bool {
+        self.member(view, node).is_some_and(|member| member.is_healthy && !member.is_learner)
+    }
+
     pub(super) fn is_ready(&self, view: &Cluster, node: &GuestNode) -> bool {
-        let votes = || self.member(view, node).is_some_and(|member| member.is_healthy && !member.is_learner);
-        self.node(node).is_some_and(|found| found.is_ready) && (!node.is_control_plane() || votes())
+        let serves = |found: &SurveyedNode| found.unready_static_pod.is_none() && self.votes(view, node);
+        self.node(node).is_some_and(|found| found.is_ready && (!node.is_control_plane() || serves(found)))
     }
 }
 
@@ -206,6 +218,7 @@ impl Findings {
                 runs_since: None,
                 gone_since: None,
                 unready_since: None,
+                ready_since: None,
                 console: None,
                 is_reading: false,
             });
@@ -218,6 +231,13 @@ impl Findings {
                 own.runs_since = runs.map(|runs| (runs, now));
             }
             own.gone_since = (!view.vms.contains_key(&node.vm)).then(|| own.gone_since.unwrap_or(now));
+            match &self.answer {
+                Some(answer) if node.stage == NodeStage::Joining && answer.survey.is_ready(view, node) => {
+                    own.ready_since.get_or_insert(now);
+                }
+                None if !is_silent => {}
+                Some(_) | None => own.ready_since = None,
+            }
             let may_work = |answer: &Answer| node.is_control_plane() && answer.survey.may_misjudge(view, cluster, node);
             if node.is_ready || !cluster.observed.api_problem.is_empty() || self.answer.as_ref().is_some_and(may_work) {
                 own.unready_since = None;
@@ -260,8 +280,21 @@ fn find_strays(view: &Cluster, cluster: &GuestCluster, survey: &Survey) -> impl 
 }
 
 impl NodeFindings {
+    /// Invariant: Joined means that kubeadm has ended. A node is ready and votes before that, and the script of release 0.3 resets
+    /// it if kubeadm then fails.
+    ///
+    /// A console forgets, as in a migration. Then time tells: a kubeadm that still ran has ended by now, and a reset would have
+    /// shown.
+    pub(super) fn has_kubeadm_ended(&self, pace: Pace, now: Millis) -> bool {
+        match self.console.as_ref().filter(|reading| reading.has_own_step) {
+            Some(reading) => reading.console.has_kubeadm_ended(),
+            None => self.ready_since.is_some_and(|since| elapsed(since, now) >= pace.kubeadm),
+        }
+    }
+
     pub(super) fn record_console(&mut self, result: Result<NodeConsole, String>, pace: Pace, now: Millis) {
         let before = self.console.take();
+        let has_own_step = result.as_ref().is_ok_and(|console| !console.step.is_empty());
         let mut console = result.unwrap_or_else(|reason| {
             let known = before.as_ref().map(|before| before.console.clone()).unwrap_or_default();
             NodeConsole { tail: format!("the console cannot be read: {reason}"), ..known }
@@ -284,6 +317,6 @@ impl NodeFindings {
             let start = (start..console.tail.len()).find(|at| console.tail.is_char_boundary(*at)).unwrap_or_default();
             kept.unwrap_or_else(|| (now, console.tail[start..].to_owned()))
         });
-        self.console = Some(Reading { at: now, console, step_since, shown });
+        self.console = Some(Reading { at: now, console, step_since, has_own_step, shown });
     }
 }

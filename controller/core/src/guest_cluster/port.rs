@@ -58,6 +58,8 @@ pub struct SurveyedNode {
     pub message: String,
     /// Of its kubelet.
     pub version: String,
+    /// The first of the static pods of a control plane that it lacks, or that is not ready. A worker has none of them.
+    pub unready_static_pod: Option<&'static str>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -77,7 +79,7 @@ pub enum GuestAction {
     /// Make the token of a node valid for an hour or more. Repeated while the node joins. Control-plane nodes are admitted one at
     /// a time.
     Admit(Box<GuestNode>),
-    /// A node is ready for the first time: give its Node the labels and taints of its template, and end its token.
+    /// A node is ready and its kubeadm has ended: give its Node the labels and taints of its template, and end its token.
     Welcome(Box<GuestNode>),
     /// Cordon a node and evict its pods. Complete when only those of DaemonSets and static ones are left, or there is no such Node.
     Drain(Name),
@@ -103,4 +105,16 @@ pub struct NodeConsole {
     pub failure: Option<String>,
     /// The last lines, without tokens, keys and control characters.
     pub tail: String,
+}
+
+impl NodeConsole {
+    /// The steps that a node announces once the success of kubeadm is on its disk, and again at each boot. Nodes that release
+    /// 0.3 has created use the same words.
+    pub const STEPS_AFTER_KUBEADM: [&str; 2] =
+        ["installing CoreDNS and kube-proxy", "waiting for the kubelet to be ready"];
+
+    pub fn has_kubeadm_ended(&self) -> bool {
+        // The kernel may write into the same line.
+        Self::STEPS_AFTER_KUBEADM.iter().any(|step| self.step.starts_with(step))
+    }
 }

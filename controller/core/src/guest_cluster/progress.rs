@@ -92,8 +92,11 @@ fn describe_node(facts: Facts<'_>, node: &mut GuestNode, has_api: bool) {
         None => "the API server has no Node for it".to_owned(),
         Some(found) if !found.is_ready && found.message.is_empty() => "its Node is not ready".to_owned(),
         Some(found) if !found.is_ready => format!("its Node is not ready: {}", found.message),
-        Some(_) if !survey.is_ready(view, node) => "its member of etcd does not work".to_owned(),
-        Some(_) => String::new(),
+        Some(_) if survey.is_ready(view, node) => String::new(),
+        Some(found) => match found.unready_static_pod.filter(|_| survey.votes(view, node)) {
+            Some(pod) => format!("its static pod {pod} is not ready"),
+            None => "its member of etcd does not work".to_owned(),
+        },
     };
     let text = match (node.stage, reading.map(|reading| &reading.console)) {
         (NodeStage::Waiting | NodeStage::Joining, Some(console)) if let Some(failure) = &console.failure => {
@@ -112,7 +115,7 @@ fn describe_node(facts: Facts<'_>, node: &mut GuestNode, has_api: bool) {
         (NodeStage::Waiting, _) => "it waits until all members of etcd work, and none is joining".into(),
         (NodeStage::Joining, console) => error(Task::Admit(name.clone()))
             .or_else(|| error(Task::Welcome(name)))
-            .or_else(|| survey.filter(|_| found.is_some()).map(unready))
+            .or_else(|| survey.filter(|_| found.is_some()).map(unready).filter(|text| !text.is_empty()))
             .or_else(|| console.map(|console| format!("it is at the step {:?}", console.step)))
             .unwrap_or_else(|| "it boots".into()),
         (NodeStage::Joined, _) => match survey {

@@ -182,6 +182,75 @@ fn image_without_kubeadm_says_so() {
     assert_eq!(console::parse(&output.stdout).failure.as_deref(), Some("the image has no kubeadm"));
 }
 
+/// Runs the real script on a machine that has these files, with programs that only note their arguments. kubeadm's `init` and
+/// `join` end with `status`. Returns their calls and those of `reset`, and the console.
+fn run_script(role: &str, files: &[&str], status: u8) -> (String, NodeConsole) {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().to_str().unwrap();
+    let write = |path: &str, text: &str| {
+        let path = dir.path().join(path);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
+    };
+    let own = ["calls", "dev/ttyS0", "etc/berth/node/pki/ca.crt", "etc/berth/node/init.yaml.start"];
+    own.iter().chain(files).for_each(|path| write(path, "\n"));
+    // Functions take precedence over programs. `timeout` stands for the API server, which answers all but a founder.
+    let settings = format!(
+        "ROLE={role} FOUND_UNTIL=9999999999 API_ADDRESS= API_PORT= TOKEN_ID=own POD_PREFIX= CLUSTER_MINOR= IS_SLOW=false
+        for name in kubelet containerd modprobe sysctl systemctl sync; do eval \"$name() {{ :; }}\"; done
+        timeout() {{ [ $ROLE != founder ]; }}
+        kubeadm() {{ case \"$1 $2\" in
+            version*) echo v1.34.0 ;;
+            token*) echo own.secret ;;
+            reset*) echo reset >> {root}/calls ;;
+            *--config) echo $1 >> {root}/calls; return {status} ;;
+        esac; }}"
+    );
+    write("etc/berth/node/settings", &settings);
+    let moved = |script: String, path: &str| script.replace(path, &format!("{root}{path}"));
+    let script = ["/etc/", "/var/lib/", "/dev/ttyS0"].into_iter().fold(include_str!("../node.sh").to_owned(), moved);
+    let output = Command::new("bash").args(["-c", &script]).output().unwrap();
+    assert_eq!(output.status.code(), Some(status.into()), "{output:?}");
+    let read = |path| std::fs::read_to_string(dir.path().join(path)).unwrap();
+    (read("calls").trim().replace('\n', " "), console::parse(read("dev/ttyS0").as_bytes()))
+}
+
+#[test]
+fn script_never_resets_a_member_of_etcd() {
+    let (begun, founding) = ("var/lib/berth-node/begun", "var/lib/berth-node/founding");
+    let (data, manifest) = ("var/lib/etcd/member/wal", "etc/kubernetes/manifests/etcd.yaml");
+    for (role, files, expected) in [
+        ("control-plane", &[][..], "join"),
+        ("control-plane", &[begun], "reset join"),
+        ("control-plane", &[begun, data], "join"),
+        ("control-plane", &[begun, manifest], "join"),
+        ("founder", &[begun, founding], "reset init"),
+        ("founder", &[begun, founding, data], "init"),
+        ("founder", &[begun, data], "join"),
+        ("worker", &[begun], "reset join"),
+    ] {
+        for status in [0, 1] {
+            let (calls, console) = run_script(role, files, status);
+            assert_eq!((calls.as_str(), console.has_kubeadm_ended()), (expected, status == 0), "{role} {files:?}");
+        }
+    }
+}
+
+#[test]
+fn only_a_ready_mirror_pod_counts_as_static_pod() {
+    let pod = |annotation: &str, ready: &str| {
+        serde_json::json!({
+            "metadata": {"labels": {"component": "kube-scheduler"}, "annotations": {annotation: "1f"}},
+            "spec": {"nodeName": "cp-0"},
+            "status": {"conditions": [{"type": "Initialized", "status": "True"}, {"type": "Ready", "status": ready}]},
+        })
+    };
+    let mirror = "kubernetes.io/config.mirror";
+    assert_eq!(nodes::ready_static_pod(&pod(mirror, "True")), Some(("cp-0".into(), "kube-scheduler")));
+    assert_eq!(nodes::ready_static_pod(&pod(mirror, "False")), None);
+    assert_eq!(nodes::ready_static_pod(&pod("other", "True")), None);
+}
+
 #[test]
 fn founder_has_a_day_to_found_the_cluster() {
     let access = access(|cluster| cluster.nodes[0].created_at = berth_model::Timestamp::from_millis(5_000));

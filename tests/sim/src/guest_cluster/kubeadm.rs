@@ -1,7 +1,8 @@
 //! A model of kubeadm, etcd and the API server, behind the real [`GuestPort`].
 //!
-//! A joining control-plane node adds itself to etcd as a learner, starts, and is promoted. Nothing happens without a majority of
-//! the voters. The model also knows what the leader must never do, and records it.
+//! A joining control-plane node adds itself to etcd as a learner, starts, and is promoted. It is ready and votes before its kubeadm
+//! ends, which may still fail. Nothing happens without a majority of the voters. The model also knows what the leader must never
+//! do, and records it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -17,6 +18,10 @@ use berth_model::{Timestamp, VmUid};
 use berth_rng::Rng;
 
 pub(super) const BROKEN_IMAGE: &str = "no-kubeadm";
+/// Its scheduler never starts.
+pub(super) const IMAGE_WITHOUT_SCHEDULER: &str = "no-scheduler";
+/// How long kubeadm waits for the static pods, in milliseconds.
+const KUBEADM_TIMEOUT: u64 = 240_000;
 const FOUNDER: &[u8] = b"#cloud-config\nruncmd: [init]\n";
 const JOINER: &[u8] = b"#cloud-config\nruncmd: [join]\n";
 /// The leader cannot know of a fault that is more recent, in milliseconds.
@@ -31,6 +36,22 @@ pub(super) enum Progress {
     Started,
     /// Its kubelet has registered.
     Registered,
+    /// Its kubeadm has succeeded.
+    Done,
+}
+
+/// How `node.sh` and kubeadm behave on all nodes.
+#[derive(Clone, Copy, Debug, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "they are independent of each other")]
+pub struct NodeScript {
+    /// As in release 0.3: after a failure of kubeadm, the node is reset even if it votes.
+    pub resets: bool,
+    /// As before Kubernetes 1.33: kubeadm does not wait for the scheduler.
+    pub ignores_scheduler: bool,
+    /// kubeadm fails at its very end on control-plane nodes, although all their pods work.
+    pub fails_late: bool,
+    /// The console has lost all that the script has written.
+    pub is_unheard: bool,
 }
 
 /// A disk with what has happened on it.
@@ -52,6 +73,7 @@ pub(super) struct Machine {
     is_welcomed: bool,
     progress: Progress,
     next_step_at: u64,
+    progress_at: u64,
     /// The position of its cluster, and its ID in etcd.
     pub(super) cluster: Option<usize>,
     member: Option<u64>,
@@ -90,6 +112,7 @@ pub(super) struct Model {
     pub(super) has_alarm: bool,
     /// No node can join, and no worker reaches the API server.
     pub(super) is_balancer_down: bool,
+    pub(super) script: NodeScript,
     pub(super) violations: Vec<String>,
     next_member: u64,
 }
@@ -98,7 +121,7 @@ pub(super) struct Model {
 pub(super) struct Port(Mutex<Model>);
 
 impl Port {
-    pub(super) const fn new(rng: Rng) -> Self {
+    pub(super) fn new(rng: Rng) -> Self {
         Self(Mutex::new(Model {
             now: 0,
             rng,
@@ -109,6 +132,7 @@ impl Port {
             do_pods_stay: false,
             has_alarm: false,
             is_balancer_down: false,
+            script: NodeScript::default(),
             violations: Vec::new(),
             next_member: 0,
         }))
@@ -136,6 +160,7 @@ impl Model {
             is_welcomed: false,
             progress: Progress::Booting,
             next_step_at: self.now + self.rng.within(3000..12_000),
+            progress_at: self.now,
             cluster: None,
             member: None,
             cordoned_at: None,
@@ -185,7 +210,8 @@ impl Model {
         for vm in due.map(|(vm, _)| *vm).collect::<Vec<_>>() {
             let Some(progress) = self.next_progress(vm) else { continue };
             let next_step_at = self.now + self.rng.within(1000..7000);
-            self.machines.entry(vm).and_modify(|own| (own.progress, own.next_step_at) = (progress, next_step_at));
+            let Some(own) = self.machines.get_mut(&vm) else { continue };
+            (own.progress, own.progress_at, own.next_step_at) = (progress, self.now, next_step_at);
         }
     }
 
@@ -242,11 +268,39 @@ impl Model {
                 self.clusters[working?].nodes.insert(name, vm);
                 Some(Progress::Registered)
             }
-            // A kubelet registers again.
             Progress::Registered => {
+                let lacks_scheduler = own.image == IMAGE_WITHOUT_SCHEDULER && !self.script.ignores_scheduler;
+                if !is_control_plane || !lacks_scheduler && !self.script.fails_late {
+                    return working.map(|_| Progress::Done);
+                }
+                (self.script.resets && self.now >= own.progress_at + KUBEADM_TIMEOUT).then(|| self.reset(vm))?
+            }
+            // A kubelet registers again.
+            Progress::Done => {
                 self.clusters[working?].nodes.entry(name).or_insert(vm);
                 None
             }
+        }
+    }
+
+    /// `kubeadm reset` takes the member out of etcd, and deletes its data.
+    fn reset(&mut self, vm: VmUid) -> Option<Progress> {
+        let own = self.machines.get_mut(&vm)?;
+        let members = &mut self.clusters[own.cluster.take()?].members;
+        members.remove(&own.member.take()?);
+        if members.is_empty() {
+            self.violations.push(format!("{} is reset, and had the only copy of etcd", own.name));
+        }
+        Some(Progress::Discovering)
+    }
+
+    /// Invariant: Joined means that kubeadm has ended.
+    fn welcome(&mut self, cluster: usize, node: &GuestNode) {
+        self.clusters[cluster].tokens.remove(node.name.as_str());
+        let Some(own) = self.machines.get_mut(&node.vm).filter(|own| own.cluster == Some(cluster)) else { return };
+        own.is_welcomed = true;
+        if own.progress < Progress::Done || own.is_control_plane && own.image == IMAGE_WITHOUT_SCHEDULER {
+            self.violations.push(format!("{} counts as joined at {:?} with {}", own.name, own.progress, own.image));
         }
     }
 
@@ -345,7 +399,7 @@ impl GuestPort for Port {
             let own = model
                 .machines
                 .get(vm)
-                .filter(|own| own.progress == Progress::Registered && own.cluster == Some(position));
+                .filter(|own| own.progress >= Progress::Registered && own.cluster == Some(position));
             // The CNI is an add-on.
             let is_ready = own.is_some_and(|own| own.is_up && (own.is_control_plane || !model.is_balancer_down))
                 && cluster.has_addons;
@@ -354,6 +408,11 @@ impl GuestPort for Port {
                 is_ready,
                 message: String::new(),
                 version: own.map(|own| own.image.clone()).unwrap_or_default(),
+                unready_static_pod: match own {
+                    Some(own) if own.image == IMAGE_WITHOUT_SCHEDULER => Some("kube-scheduler"),
+                    Some(own) if own.is_control_plane => None,
+                    Some(_) | None => Some("etcd"),
+                },
             }
         };
         let member = |(id, member): (&u64, &Member)| {
@@ -381,10 +440,7 @@ impl GuestPort for Port {
         let cluster = model.connect(server)?;
         match action {
             GuestAction::Admit(node) => model.admit(cluster, node),
-            GuestAction::Welcome(node) => {
-                model.clusters[cluster].tokens.remove(node.name.as_str());
-                model.machines.entry(node.vm).and_modify(|own| own.is_welcomed |= own.cluster == Some(cluster));
-            }
+            GuestAction::Welcome(node) => model.welcome(cluster, node),
             GuestAction::Drain(name) => model.drain(cluster, name.as_str())?,
             GuestAction::RemoveMember(id) => {
                 model.remove_member(cluster, *id, access.cluster.spec.control_plane.count)?;
@@ -407,7 +463,11 @@ impl GuestPort for Port {
             .ok_or("its host does not answer")?;
         let has_booted = own.progress > Progress::Booting || own.next_step_at <= model.now;
         let failure = (own.image == BROKEN_IMAGE && has_booted).then(|| "the image has no kubeadm".to_owned());
-        let step = if has_booted { format!("{:?}", own.progress) } else { String::new() };
+        let step = match own.progress {
+            _ if !has_booted || model.script.is_unheard => String::new(),
+            Progress::Done => "waiting for the kubelet to be ready".to_owned(),
+            earlier => format!("{earlier:?}"),
+        };
         Ok(NodeConsole { tail: format!("{} login:", own.name), step, failure })
     }
 }

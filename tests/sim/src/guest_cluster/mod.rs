@@ -10,6 +10,7 @@ mod world;
 use berth_model::guest_cluster::{GuestClusterPhase, NodeStage};
 use berth_rng::Rng;
 
+pub use kubeadm::NodeScript;
 pub use world::{Fault, HOSTS, NEW_IMAGE, Simulation};
 
 /// What the leader has to do while faults occur.

@@ -31,7 +31,7 @@ use berth_state::testing::network::{create_object, pool};
 use berth_state::testing::{World, create_image_command, report_host_command};
 use berth_state::{Body, Cluster, CommandAnswer, ObjectVersions, Precondition};
 
-use super::kubeadm::{BROKEN_IMAGE, Port};
+use super::kubeadm::{BROKEN_IMAGE, IMAGE_WITHOUT_SCHEDULER, NodeScript, Port};
 
 /// One more than the control plane has during an upgrade, and as many as it has when it is scaled up.
 pub const HOSTS: u32 = 5;
@@ -103,7 +103,7 @@ fn first_report() -> Report {
         MachineShape { ordinary_memory_per_node: Bytes::gib(32), ..MachineShape::with_cores(16) }.inventory();
     inventory.versions.push(Inventory::daemon_version("0.3.0"));
     let mut report = full_report(inventory);
-    report.images = (2..=4).map(|image| (digest(image), report.images[0].1.clone())).collect();
+    report.images = (2..=5).map(|image| (digest(image), report.images[0].1.clone())).collect();
     report
 }
 
@@ -115,13 +115,14 @@ fn new_leader(port: &Arc<Port>, now: u64) -> Leader {
 impl Simulation {
     /// The name of an image without kubeadm.
     pub const BROKEN_IMAGE: &str = BROKEN_IMAGE;
+    pub const IMAGE_WITHOUT_SCHEDULER: &str = IMAGE_WITHOUT_SCHEDULER;
 
     pub fn new(seed: u64) -> Self {
         let mut world = World::new();
         for number in 1..=HOSTS {
             world.apply_ok(report_host_command(number, first_report()));
         }
-        for (name, number) in [(OLD_IMAGE, 2), (NEW_IMAGE, 3), (BROKEN_IMAGE, 4)] {
+        for (name, number) in [(OLD_IMAGE, 2), (NEW_IMAGE, 3), (BROKEN_IMAGE, 4), (IMAGE_WITHOUT_SCHEDULER, 5)] {
             world.apply_ok(create_image_command(name, number));
         }
         world.apply_ok(create_object("outside", NetworkObjectSpec::AddressPool(pool("192.0.2.10-192.0.2.12"))));
@@ -226,6 +227,10 @@ impl Simulation {
     /// As when the database of etcd is full.
     pub fn set_alarm(&mut self, has_alarm: bool) {
         self.port.model().has_alarm = has_alarm;
+    }
+
+    pub fn set_script(&mut self, script: NodeScript) {
+        self.port.model().script = script;
     }
 
     pub fn set_balancer_down(&mut self, is_down: bool) {
