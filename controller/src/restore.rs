@@ -9,10 +9,12 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use berth_control::backups::withheld_pool_warnings;
 use berth_control::{Environment as _, Publisher};
 use berth_model::Incarnation;
 use berth_pki::SealingKey;
 use berth_raft::{Member, StateMachine as _};
+use berth_state::restore::mark_restored;
 use berth_state::{Cluster, backup, record};
 use clap::Args;
 
@@ -38,6 +40,9 @@ pub struct Restore {
     /// Restore even if the sealing key of this controller cannot decrypt the secrets in the backup; these secrets are lost
     #[arg(long)]
     without_key: bool,
+    /// Continue to write to the backup pools, which locks the original cluster out of them; otherwise they are only read
+    #[arg(long)]
+    take_over: bool,
 }
 
 /// Create a cluster from the data of this controller alone, after the majority is lost permanently
@@ -52,6 +57,9 @@ pub struct ForceNewCluster {
     /// Lowest incarnation of the new cluster; set it if hosts reject the cluster because they accepted a higher one
     #[arg(long, default_value_t = 0, value_name = "NUMBER")]
     min_incarnation: u64,
+    /// Continue to write to the backup pools, which locks the original cluster out of them; otherwise they are only read
+    #[arg(long)]
+    take_over: bool,
 }
 
 impl Restore {
@@ -90,6 +98,7 @@ impl Restore {
             key.key_id()
         );
         let cluster = berth_state::restore::drop_unreadable_keys(&cluster, key.key_id(), |id| key.can_open(id));
+        let cluster = mark_restored(&cluster, self.take_over);
         let written = write_data_directory(&config, &config.data_dir, &cluster, 1, Incarnation(self.min_incarnation))?;
         give_files_to_unit(&self.config)?;
         let issuer = cluster.authority.as_ref().and_then(|stored| stored.issuer.as_ref());
@@ -108,8 +117,12 @@ impl Restore {
              - disks and VMs moved or restored after the backup are adopted, from cluster version 3 on; until then, do not \
              delete or restore them, and keep their orphans\n\
              - VMs deleted after the backup exist again\n\
-             - add controllers with 'berth cluster member add'; their data directories must be empty\n",
-            config.name, written.incarnation, written.revision, head.revision
+             - add controllers with 'berth cluster member add'; their data directories must be empty\n{}",
+            config.name,
+            written.incarnation,
+            written.revision,
+            head.revision,
+            withheld_pools(&cluster)
         ))
     }
 }
@@ -130,7 +143,7 @@ impl ForceNewCluster {
         let (publisher, _views) = Publisher::new();
         let found = berth_raft::recover_state(data, config.id(), ClusterStateMachine::new(publisher, Halt::new()))
             .with_context(|| format!("cannot read the data directory {} of {}", data.display(), config.name))?;
-        let cluster = found.machine.snapshot();
+        let cluster = mark_restored(&found.machine.snapshot(), self.take_over);
         ensure!(
             cluster.info.is_some_and(|info| info.id == config.cluster()),
             "BE-5033: {} contains no state of cluster {own_cluster}, so no cluster can be created from it",
@@ -158,14 +171,20 @@ impl ForceNewCluster {
              - no longer members: {}. Never start them with their old data; empty their data directories before you add them \
              again\n\
              - the old data directory was moved to {}\n\
-             - start this controller, then check 'berth cluster status' and 'berth host orphans'\n",
+             - start this controller, then check 'berth cluster status' and 'berth host orphans'\n{}",
             config.name,
             written.incarnation,
             written.revision,
             if others.is_empty() { "none known".to_owned() } else { others.join(", ") },
-            previous.display()
+            previous.display(),
+            withheld_pools(&cluster)
         ))
     }
+}
+
+/// Lines of the report.
+fn withheld_pools(cluster: &Cluster) -> String {
+    withheld_pool_warnings(cluster).flat_map(|warning| ["- ".to_owned(), warning, "\n".to_owned()]).collect()
 }
 
 /// A path next to the data directory.

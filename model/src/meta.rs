@@ -51,6 +51,13 @@ impl Meta {
     pub const MAX_LABELS: usize = 64;
     /// Label that protects a VM against deletion, unless its value is `false`. KubeVirt uses the same.
     pub const DELETE_PROTECTION_LABEL: &str = "kubevirt.io/vm-delete-protection";
+    /// Marks pools and jobs that a restore of the cluster has brought back. Users cannot annotate either. It is no field, because
+    /// a restore keeps the cluster version of its backup.
+    pub const RESTORED_ANNOTATION: &str = "berth.dev/restored";
+
+    pub fn is_restored(&self) -> bool {
+        self.annotations.contains_key(Self::RESTORED_ANNOTATION)
+    }
 
     pub fn is_delete_protected(&self) -> bool {
         self.labels.get(Self::DELETE_PROTECTION_LABEL).is_some_and(|value| !value.eq_ignore_ascii_case("false"))

@@ -22,13 +22,13 @@ pub(crate) enum Verb {
         /// Name of the pool
         name: String,
     },
-    /// Change the overcommit, witness or monitors of a pool, or add LUNs to it
+    /// Change the overcommit, witness or monitors of a pool, add LUNs to it, or take its backups over
     #[command(after_help = super::common::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         object: ObjectArgs,
         /// Limit for the sizes of all disks together, relative to the capacity: 150%
-        #[arg(long, value_name = "PERCENT", value_parser = parse_overcommit, required_unless_present_any = ["devices", "witness", "no_witness", "monitors"])]
+        #[arg(long, value_name = "PERCENT", value_parser = parse_overcommit, required_unless_present_any = ["devices", "witness", "no_witness", "monitors", "take_over"])]
         overcommit: Option<u32>,
         /// LUN to add, by its name in /dev/disk/by-id; may be repeated. Volumes overwrite its data
         #[arg(long = "device", value_name = "ID")]
@@ -43,6 +43,9 @@ pub(crate) enum Verb {
         /// For rbd: a monitor of Ceph; may be repeated, and replaces all earlier ones
         #[arg(long = "monitor", value_name = "HOST[:PORT]")]
         monitors: Vec<String>,
+        /// For backups: make the location this cluster's, and lock out any other that uses it; the schedules stay
+        #[arg(long, conflicts_with_all = ["overcommit", "devices", "witness", "no_witness", "monitors"])]
+        take_over: bool,
     },
     /// Delete a pool that no volume, snapshot or storage class uses
     #[command(alias = "rm")]

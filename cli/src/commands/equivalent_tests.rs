@@ -57,6 +57,7 @@ fn answer(method: &str, exists: bool) -> Result<Vec<u8>, tonic::Status> {
         "GetSnapshot" => message!(SnapshotAnswer { snapshot: message!(Snapshot { meta: meta }) }).encode_to_vec(),
         "GetNetwork" => message!(NetworkAnswer { network: message!(Network { meta: meta }) }).encode_to_vec(),
         "GetHost" => message!(HostAnswer { host: message!(Host { meta: meta }) }).encode_to_vec(),
+        "GetPool" => message!(PoolAnswer { pool: message!(StoragePool { meta: meta }) }).encode_to_vec(),
         "GetMigration" => {
             let migration = message!(Migration { meta: v1::Meta { uid: UID.into(), ..meta } });
             message!(MigrationAnswer { migration: migration }).encode_to_vec()
@@ -321,6 +322,7 @@ async fn forms_of_storage_do_what_their_requests_do() {
         "DeleteSnapshot" DeleteSnapshotRequest { project: "shop", name: "a" };
         "CreatePool" + manifest CreatePoolRequest { name: "nfs", spec: pool };
         "UpdatePool" UpdatePoolRequest { name: "san", overcommit_percent: 120, add_devices: texts(["wwn-1"]), witness_lun: String::new() };
+        "UpdatePool" UpdatePoolRequest { name: "vault", take_over: true };
         "DeletePool" DeletePoolRequest { name: "a" };
         "CreateStorageClass" + manifest CreateStorageClassRequest { name: "fast", spec: class };
         "UpdateStorageClass" UpdateStorageClassRequest { name: "a", is_default: false };

@@ -109,6 +109,12 @@ impl<'a> Session<'a> {
         if self.global.output == Output::Table { self.printer.print_data(text) } else { Ok(()) }
     }
 
+    fn print_warnings(&mut self, warnings: &[String]) {
+        for warning in warnings {
+            self.printer.print_warning(warning);
+        }
+    }
+
     fn style(&self) -> Style {
         Style { colour: self.printer.uses_colour(), now: now() }
     }

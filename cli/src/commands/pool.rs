@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::request::{none_if_rejected, object_write, plain_write, qualified_secret, send};
 use super::{Session, host, migration, require_field};
+use crate::args::common::ObjectArgs;
 use crate::args::pool::{Create, Verb};
 use crate::client::{Channel, MAX_RESPONSE_BYTES, RequestKind};
 use crate::exit::ExitStatus;
@@ -20,6 +21,8 @@ use crate::render;
 
 /// Hosts check a new pool within a few seconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Like the default of `berth pool create`.
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Many hosts usually have the same problem, and `berth pool show` lists all.
 const MAX_SHOWN_PROBLEMS: usize = 10;
 
@@ -44,7 +47,8 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
             let pool = get(&mut session, &name).await?;
             session.print(&pool, |style| render::pool::show(&pool, style))?;
         }
-        Verb::Update { object, overcommit, devices, witness, no_witness, monitors } => {
+        Verb::Update { object, take_over: true, .. } => Box::pin(take_over(&mut session, object)).await?,
+        Verb::Update { object, overcommit, devices, witness, no_witness, monitors, take_over: false } => {
             let witness_lun = witness.or_else(|| no_witness.then(String::new));
             if witness_lun.is_some() || !monitors.is_empty() {
                 migration::require_support(&mut session).await?;
@@ -151,7 +155,9 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
     }
     let (write, kind) = plain_write(request_id.as_deref(), check_command(&name));
     let request = v1::CreatePoolRequest { write, name: name.clone(), spec: Some(spec) };
-    let pool = from_answer(send!(session, &kind, service_client, create_pool, request)?)?;
+    let answer = send!(session, &kind, service_client, create_pool, request)?;
+    session.print_warnings(&answer.warnings);
+    let pool = from_answer(answer)?;
     if no_wait {
         return session.print(&pool, |_| format!("created pool {name}\n"));
     }
@@ -160,11 +166,46 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
     session.print(&pool, |_| format!("created pool {name}; {ready} of {all} hosts can use it\n"))
 }
 
+async fn take_over(session: &mut Session<'_>, object: ObjectArgs) -> Result<(), Failure> {
+    session.require_fresh_reads();
+    let before = get(session, &object.name).await?;
+    let ((write, kind), name) = (object_write(&object, check_command(&object.name)), object.name);
+    let request = v1::UpdatePoolRequest { write, name: name.clone(), take_over: true, ..Default::default() };
+    let answer = send!(session, &kind, service_client, update_pool, request)?;
+    session.print_warnings(&answer.warnings);
+    let after = from_answer(answer)?;
+    // A request that is repeated with its ID changes no UID either.
+    if after.metadata.uid == before.metadata.uid && (object.request_id.is_none() || after.spec.access.is_none()) {
+        return Err(
+            Failure::failed(format!("the controller is too old to take pool {name} over")).hint("upgrade it first")
+        );
+    }
+    let failure = Failure::failed(format!("no host has taken pool {name} over yet"))
+        .hint(format!("hosts keep trying: remove the cause and see '{}'", check_command(&name)));
+    let pool = wait_for_hosts(session, &name, TAKE_OVER_TIMEOUT, failure).await?;
+    let (ready, all) = (pool.status.ready_hosts, pool.status.hosts.len());
+    session.print(&pool, |_| format!("took pool {name} over; {ready} of {all} hosts can use it\n"))
+}
+
 /// Waits until the hosts that are alive have checked a new pool. Fails if there are hosts, and none can use it.
 pub(super) async fn wait_until_checked(
     session: &mut Session<'_>,
     name: &str,
     timeout: Duration,
+) -> Result<PoolView, Failure> {
+    let failure = Failure::failed(format!("pool {name} was created, but no host can use it")).hint(format!(
+        "hosts keep checking it: remove the cause and see '{}', or run 'berth pool delete {name}'",
+        check_command(name)
+    ));
+    wait_for_hosts(session, name, timeout, failure).await
+}
+
+/// `failure` is the result if no host can use the pool.
+async fn wait_for_hosts(
+    session: &mut Session<'_>,
+    name: &str,
+    timeout: Duration,
+    failure: Failure,
 ) -> Result<PoolView, Failure> {
     session.require_fresh_reads();
     let (hosts, _) = none_if_rejected(host::list::fetch(session).await)?.unwrap_or_default();
@@ -184,10 +225,6 @@ pub(super) async fn wait_until_checked(
     let problems =
         pool.status.hosts.iter().filter(|host| !host.ready).take(MAX_SHOWN_PROBLEMS).map(render::pool::problem);
     if pool.status.ready_hosts == 0 && !pool.status.hosts.is_empty() {
-        let failure = Failure::failed(format!("pool {name} was created, but no host can use it")).hint(format!(
-            "hosts keep checking it: remove the cause and see '{}', or run 'berth pool delete {name}'",
-            check_command(name)
-        ));
         return Err(problems.fold(failure, Failure::note));
     }
     for problem in problems {

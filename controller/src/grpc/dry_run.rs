@@ -54,6 +54,12 @@ impl Service {
             ($service:expr, $method:ident, $request:expr) => {
                 $service.$method(with_caller(extensions, $request)).await.map(|_| v1::VmPlan::default())
             };
+            ($service:expr, $method:ident, $request:expr, warnings) => {
+                $service
+                    .$method(with_caller(extensions, $request))
+                    .await
+                    .map(|answer| v1::VmPlan { warnings: answer.into_inner().warnings, ..v1::VmPlan::default() })
+            };
         }
         match step.request.ok_or_else(|| error::missing("request"))? {
             Step::CreateVm(request) => self.create_vm(run.clone(), with_caller(extensions, request)).await,
@@ -65,8 +71,8 @@ impl Service {
             Step::UpdateAccount(request) => call!(account::Service(context), update_account, request),
             Step::CreateInstanceType(request) => call!(instancetype::Service(context), create_instance_type, request),
             Step::CreatePreference(request) => call!(preference::Service(context), create_preference, request),
-            Step::CreatePool(request) => call!(pool::Service(context), create_pool, request),
-            Step::UpdatePool(request) => call!(pool::Service(context), update_pool, request),
+            Step::CreatePool(request) => call!(pool::Service(context), create_pool, request, warnings),
+            Step::UpdatePool(request) => call!(pool::Service(context), update_pool, request, warnings),
             Step::CreateStorageClass(request) => call!(pool::Service(context), create_storage_class, request),
             Step::UpdateStorageClass(request) => call!(pool::Service(context), update_storage_class, request),
             Step::CreateImage(request) => call!(image::Service(context), create_image, request),
@@ -84,7 +90,7 @@ impl Service {
             Step::CreateVolume(request) => call!(volume::Service(context), create_volume, request),
             Step::UpdateVolume(request) => call!(volume::Service(context), update_volume, request),
             Step::UpdateVm(request) => call!(vm::Service::new(context), update_vm, request),
-            Step::UpdateLabels(request) => call!(vm::Service::new(context), update_labels, request),
+            Step::UpdateLabels(request) => call!(vm::Service::new(context), update_labels, request, warnings),
             Step::AttachDisk(request) => call!(vm::Service::new(context), attach_disk, request),
             Step::DetachDisk(request) => call!(vm::Service::new(context), detach_disk, request),
             Step::AttachNic(request) => call!(vm::Service::new(context), attach_nic, request),
@@ -100,7 +106,9 @@ impl Service {
             Step::UpdateFailoverSettings(request) => {
                 call!(failover::Service::new(context), update_failover_settings, request)
             }
-            Step::CreateGuestCluster(request) => call!(guest_cluster::Service(context), create_guest_cluster, request),
+            Step::CreateGuestCluster(request) => {
+                call!(guest_cluster::Service(context), create_guest_cluster, request, warnings)
+            }
             Step::UpdateGuestCluster(request) => call!(guest_cluster::Service(context), update_guest_cluster, request),
             Step::SetBmc(request) => call!(failover::Service::new(context), set_bmc, request),
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use berth_control::admit::{self, GuestClusterRequest, NodePoolRequest, Target};
+use berth_control::backups::guest_cluster_warning;
 use berth_control::{Answer, Caller, Consistency, Error, guest_cluster};
 use berth_model::Actor;
 use berth_model::access::Right;
@@ -42,7 +43,7 @@ fn answer(
 ) -> Result<Response<v1::GuestClusterAnswer>, Status> {
     let Answer { view, revision, .. } = done.map_err(error::status)?;
     let cluster = admit::find_guest_cluster(&view, target).ok().map(|stored| to_wire(&view, &caller.actor, stored));
-    Ok(Response::new(v1::GuestClusterAnswer { cluster, revision: revision.0, request_id }))
+    Ok(Response::new(v1::GuestClusterAnswer { cluster, revision: revision.0, request_id, warnings: Vec::new() }))
 }
 
 fn put_request(request: v1::PutGuestClusterRequest) -> Result<(Target, GuestClusterRequest), Status> {
@@ -137,7 +138,12 @@ impl GuestClusterService for Service {
         let view = reader.authorise_in_project(Right::VmRead, &project).map_err(error::status)?;
         let found = admit::find_guest_cluster(view, &Target::named(&request.project, &request.name));
         let cluster = Some(to_wire(view, reader.actor(), found.map_err(error::status)?));
-        Ok(Response::new(v1::GuestClusterAnswer { cluster, revision: view.revision.0, request_id: String::new() }))
+        Ok(Response::new(v1::GuestClusterAnswer {
+            cluster,
+            revision: view.revision.0,
+            request_id: String::new(),
+            warnings: Vec::new(),
+        }))
     }
 
     async fn list_guest_clusters(
@@ -179,7 +185,10 @@ impl GuestClusterService for Service {
         let (caller, id, request) = caller::parse_write_request("CreateGuestCluster", request)?;
         let (target, requested) = put_request(request)?;
         let done = Box::pin(self.0.cluster_handle.create_guest_cluster(&caller, &target, &requested)).await;
-        answer(done, &caller, &target, id)
+        let warning =
+            |done: &Answer| guest_cluster_warning(&done.view, admit::find_guest_cluster(&done.view, &target).ok()?);
+        let warnings = done.as_ref().ok().and_then(warning).into_iter().collect();
+        Ok(answer(done, &caller, &target, id)?.map(|answer| v1::GuestClusterAnswer { warnings, ..answer }))
     }
 
     async fn update_guest_cluster(

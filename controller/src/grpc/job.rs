@@ -53,10 +53,13 @@ pub(super) async fn wait_for_state(
     context.cluster_handle.applied_state()
 }
 
+pub(super) fn started(answer: &Answer) -> Option<&Job> {
+    if let Outcome::Job(uid) = answer.outcome { answer.view.storage.jobs.get(&uid).map(AsRef::as_ref) } else { None }
+}
+
 pub(super) fn answer(answer: &Answer, request_id: String) -> Response<v1::JobAnswer> {
-    let job = if let Outcome::Job(uid) = answer.outcome { answer.view.storage.jobs.get(&uid) } else { None };
     Response::new(v1::JobAnswer {
-        job: job.map(|job| to_wire(&answer.view, job)),
+        job: started(answer).map(|job| to_wire(&answer.view, job)),
         revision: answer.revision.0,
         request_id,
         warnings: Vec::new(),

@@ -1,6 +1,9 @@
 //! API service for pools and storage classes.
 
+use std::collections::BTreeMap;
+
 use berth_control::admit::{self, BackupPoolRequest, CreatePool, CreateStorageClass, ScheduleChanges, ScheduleRequest};
+use berth_control::backups::pool_warning;
 use berth_control::storage::{UsableClass, usable_classes};
 use berth_control::{Answer, Error, ErrorKind};
 use berth_model::access::Right;
@@ -53,7 +56,9 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
     let space = if kind.is_shared() { spaces.next() } else { spaces.reduce(add) };
     let ready_hosts = hosts.iter().map(|host| u32::from(host.ready)).sum();
     v1::StoragePool {
-        meta: Some((&pool.meta).into()),
+        // The only annotation of a pool is shown as `withheld`.
+        meta: Some((&Meta { annotations: BTreeMap::new(), ..pool.meta.clone() }).into()),
+        withheld: pool.is_withheld(),
         spec: Some(spec),
         shared: kind.is_shared(),
         ready_hosts,
@@ -158,9 +163,11 @@ pub(super) fn class_to_wire(meta: &Meta, spec: &StorageClassSpec) -> v1::Storage
     v1::StorageClass { meta: Some(meta.into()), spec: Some(spec), implicit: false }
 }
 
-fn pool_answer(answer: &Answer, name: &str, request_id: String) -> Response<v1::PoolAnswer> {
+/// `adds_backups`: whether the change may lead to backups of VMs.
+fn pool_answer(answer: &Answer, name: &str, request_id: String, adds_backups: bool) -> Response<v1::PoolAnswer> {
     let pool = answer.view.pools().find(|pool| pool.meta.name.as_str() == name).map(|pool| to_wire(&answer.view, pool));
-    Response::new(v1::PoolAnswer { pool, revision: answer.revision.0, request_id })
+    let warnings = pool_warning(&answer.view, name).filter(|_| adds_backups).into_iter().collect();
+    Response::new(v1::PoolAnswer { pool, revision: answer.revision.0, request_id, warnings })
 }
 
 fn class_answer(answer: &Answer, name: &str, request_id: String) -> Response<v1::StorageClassAnswer> {
@@ -204,7 +211,7 @@ impl PoolService for Service {
             .create_pool(&caller, &request, &witness_lun, &backups)
             .await
             .map_err(error::status)?;
-        Ok(pool_answer(&done, &request.name, id))
+        Ok(pool_answer(&done, &request.name, id, true))
     }
 
     async fn get_pool(&self, request: Request<v1::GetPoolRequest>) -> Result<Response<v1::PoolAnswer>, Status> {
@@ -219,6 +226,7 @@ impl PoolService for Service {
             pool: Some(to_wire(view, pool)),
             revision: view.revision.0,
             request_id: String::new(),
+            warnings: Vec::new(),
         }))
     }
 
@@ -240,7 +248,10 @@ impl PoolService for Service {
             add_devices: &request.add_devices,
             witness_lun: request.witness_lun.as_deref(),
             monitors: &request.monitors,
+            takes_over: request.take_over,
         };
+        let adds_backups =
+            request.take_over || request.put_schedules.iter().any(|schedule| schedule.selector.is_some());
         let put = request.put_schedules.into_iter().map(schedule_request).collect();
         let done = self
             .0
@@ -248,7 +259,7 @@ impl PoolService for Service {
             .update_pool(&caller, &target, changes, &ScheduleChanges { put, remove: request.remove_schedules })
             .await
             .map_err(error::status)?;
-        Ok(pool_answer(&done, &request.name, id))
+        Ok(pool_answer(&done, &request.name, id, adds_backups))
     }
 
     async fn delete_pool(&self, request: Request<v1::DeletePoolRequest>) -> Result<Response<v1::PoolAnswer>, Status> {
@@ -256,7 +267,7 @@ impl PoolService for Service {
         let target = caller::target(request.write.as_ref(), "", &request.name);
         let done =
             self.0.cluster_handle.delete_pool(&caller, &target, request.keep_backups).await.map_err(error::status)?;
-        Ok(pool_answer(&done, &request.name, id))
+        Ok(pool_answer(&done, &request.name, id, false))
     }
 
     async fn export_pool_key(&self, request: Request<v1::GetPoolRequest>) -> Result<Response<v1::PoolKey>, Status> {

@@ -2,9 +2,9 @@
 
 use berth_control::Caller;
 use berth_control::admit::{self, CreateSnapshot, RestoreOptions, Target};
-use berth_control::backups::VmBackups;
+use berth_control::backups::{VmBackups, backup_warning, vm_warning};
 use berth_model::access::Right;
-use berth_model::storage::{Snapshot, SnapshotConsistency, SnapshotDisk};
+use berth_model::storage::{JobAction, Snapshot, SnapshotConsistency, SnapshotDisk};
 use berth_model::vm::Vm;
 use berth_model::{Millis, Timestamp};
 use berth_proto::v1;
@@ -78,7 +78,10 @@ impl Service {
         options: &RestoreOptions,
     ) -> Result<Response<v1::JobAnswer>, Status> {
         let restored = Box::pin(self.0.cluster_handle.restore(&self.0.hosts, caller, target, options)).await;
-        let (done, warnings) = restored.map_err(error::status)?;
+        let (done, mut warnings) = restored.map_err(error::status)?;
+        if let Some(JobAction::Fill { new_vm: Some(vm) }) = job::started(&done).map(|job| &job.action) {
+            warnings.extend(done.view.vms.get(vm).and_then(|vm| vm_warning(&done.view, vm)));
+        }
         Ok(job::answer(&done, request_id).map(|answer| v1::JobAnswer { warnings, ..answer }))
     }
 }
@@ -105,7 +108,9 @@ impl SnapshotService for Service {
             freeze: freeze_ms.map(Millis),
         };
         let done = self.0.cluster_handle.create_snapshot(&caller, &request).await.map_err(error::status)?;
-        Ok(job::answer(&done, id))
+        let backup = job::started(&done).and_then(|job| done.view.snapshot_of_job(job));
+        let warnings = backup.and_then(|backup| backup_warning(&done.view, backup)).into_iter().collect();
+        Ok(job::answer(&done, id).map(|answer| v1::JobAnswer { warnings, ..answer }))
     }
 
     async fn get_snapshot(

@@ -5,6 +5,7 @@ mod encoded;
 use std::sync::Arc;
 
 use berth_control::admit::{self, UpdateLabels, UpdateVm};
+use berth_control::backups::vm_warning;
 use berth_control::selector::Selector;
 use berth_control::status::derive_vm_status;
 use berth_control::{Answer, capacity};
@@ -169,7 +170,8 @@ impl VmService for Service {
         let target = caller::target(write.as_ref(), &project, &name);
         let requested = UpdateLabels { set, remove };
         let done = self.0.cluster_handle.update_labels(&caller, &target, &requested).await.map_err(error::status)?;
-        Ok(answer(&done, id))
+        let warnings = done.vm().and_then(|(vm, _)| vm_warning(&done.view, &vm)).into_iter().collect();
+        Ok(answer(&done, id).map(|answer| v1::VmAnswer { warnings, ..answer }))
     }
 
     async fn update_vm(&self, request: Request<v1::UpdateVmRequest>) -> Result<Response<v1::VmAnswer>, Status> {

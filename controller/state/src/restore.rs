@@ -20,7 +20,8 @@ use berth_model::credential::{Authority, Token, TokenPurpose};
 use berth_model::failover::HostFailover;
 use berth_model::host::{Host, Inventory, Liveness, Topology};
 use berth_model::mobility::{Migration, MigrationState};
-use berth_model::{Incarnation, Revision, Timestamp};
+use berth_model::storage::{DiskFile, Job, JobResult};
+use berth_model::{Incarnation, Meta, Revision, Timestamp};
 use imbl::{OrdMap, Vector};
 
 use crate::cluster::Cluster;
@@ -122,6 +123,40 @@ fn reset_host(host: &Host, at: Timestamp) -> Host {
         failover: HostFailover { bmc: host.failover.bmc.clone(), ..HostFailover::default() },
         ..host.clone()
     }
+}
+
+/// Marks what the original of a restored state may still use (invariant: A restored cluster takes no pool unasked): the files
+/// of its running jobs and, unless it `takes_over`, its backup pools.
+pub fn mark_restored(cluster: &Cluster, takes_over: bool) -> Cluster {
+    let mut marked = cluster.clone();
+    let mark = |meta: &mut Meta| drop(meta.annotations.insert(Meta::RESTORED_ANNOTATION.into(), "true".into()));
+    for pool in cluster.pools().filter(|pool| pool.spec.kind.is_for_backups() && !pool.is_read_only()) {
+        let mut pool = pool.clone();
+        if takes_over {
+            pool.meta.annotations.remove(Meta::RESTORED_ANNOTATION);
+        } else {
+            mark(&mut pool.meta);
+        }
+        marked.storage.pools.insert(pool.meta.name.clone(), Arc::new(pool));
+    }
+    for job in cluster.running_jobs().filter(|job| !job.copies.is_empty()) {
+        let mut job = Job::clone(job);
+        mark(&mut job.meta);
+        marked.storage.jobs.insert(job.meta.uid, Arc::new(job));
+    }
+    marked.digest_sum = marked.recompute_digest();
+    marked
+}
+
+/// Whether a file in a shared pool was the target of a job that has failed only after a restore. The original may have completed
+/// that job, and the file may be the only disk of a volume.
+pub fn may_be_complete_in_original(cluster: &Cluster, file: &DiskFile) -> bool {
+    let has_failed_for_it = |job: &Arc<Job>| {
+        job.meta.is_restored()
+            && matches!(job.end, Some((_, JobResult::Failed { .. })))
+            && job.copies.iter().any(|copy| copy.target == *file)
+    };
+    file.host.is_none() && cluster.storage.jobs.values().any(has_failed_for_it)
 }
 
 /// Adapts a state to a cluster that has other sealing keys. `present` is the ID of its key, and `opens` tells which

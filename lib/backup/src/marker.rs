@@ -4,8 +4,8 @@
 //! Without it, backups could fill the empty directory below a missing mount. Release 0.2 takes the marker of an encrypted
 //! pool for that of another pool, and so stays out.
 //!
-//! A restored cluster has the pools of its original, which may still run. So it notes its era beside the marker, and
-//! the latest one counts.
+//! A restored cluster has the pools of its original, which may still run. If it is told to write there, it notes its era
+//! beside the marker, and the latest one counts.
 
 use std::sync::atomic::AtomicBool;
 
@@ -50,8 +50,8 @@ impl Repository {
         let owner = self.read_owner(&*store)?.ok_or_else(missing_marker)?;
         if self.pool.is_some_and(|pool| pool.as_str() != owner) {
             return Err(BackupError::Marker(
-                "the location belongs to another pool, or another cluster has taken it over; delete this pool with \
-                 --keep-backups, and create it with --read-only or --take-over"
+                "the location belongs to another pool, or another cluster has taken it over; run 'berth pool update' with \
+                 --take-over, or delete this pool with --keep-backups and create it with --read-only"
                     .to_owned(),
             ));
         }
@@ -79,8 +79,8 @@ impl Repository {
             return Ok(());
         }
         Err(BackupError::Marker(
-            "a restored copy of this cluster has taken the location over; to get it back, delete this pool with \
-             --keep-backups, and create it with --take-over"
+            "a restored copy of this cluster has taken the location over; to get it back, run 'berth pool \
+             update' with --take-over"
                 .to_owned(),
         ))
     }

@@ -72,6 +72,9 @@ pub struct PoolStatusView {
     pub hosts: Vec<PoolHostView>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub being_read: bool,
+    /// Whether a restored cluster only reads it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub withheld: bool,
     /// By schedule.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub state_saved_at: BTreeMap<String, String>,
@@ -248,8 +251,18 @@ impl From<v1::PoolHost> for PoolHostView {
 
 impl From<v1::StoragePool> for PoolView {
     fn from(wire: v1::StoragePool) -> Self {
-        let v1::StoragePool { meta, spec, shared, ready_hosts, space, hosts, being_read, state_saved_at_ms, health } =
-            wire;
+        let v1::StoragePool {
+            meta,
+            spec,
+            shared,
+            ready_hosts,
+            space,
+            hosts,
+            being_read,
+            state_saved_at_ms,
+            health,
+            withheld,
+        } = wire;
         let state_saved_at =
             state_saved_at_ms.into_iter().map(|(name, at)| (name, Timestamp::from_millis(at).to_string())).collect();
         let (space, hosts) = (space.map(Into::into), hosts.into_iter().map(Into::into).collect());
@@ -258,7 +271,7 @@ impl From<v1::StoragePool> for PoolView {
             kind: "Pool",
             metadata: meta.into(),
             spec: spec.unwrap_or_default().into(),
-            status: PoolStatusView { shared, ready_hosts, health, space, hosts, being_read, state_saved_at },
+            status: PoolStatusView { shared, ready_hosts, health, space, hosts, being_read, withheld, state_saved_at },
         }
     }
 }

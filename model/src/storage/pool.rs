@@ -169,6 +169,16 @@ impl Pool {
         self.backups.access == PoolAccess::ReadOnly
     }
 
+    /// Whether this cluster was restored, and has not been told that the backup pool is its own. The original may still use it.
+    pub fn is_withheld(&self) -> bool {
+        self.meta.is_restored()
+    }
+
+    /// For admission and the leader. `apply` knows only [`Self::is_read_only`], as in release 0.3.
+    pub fn is_only_read(&self) -> bool {
+        self.is_read_only() || self.is_withheld()
+    }
+
     pub fn to_ref(&self) -> PoolRef {
         PoolRef { uid: self.meta.uid, name: self.meta.name.clone(), kind: self.spec.kind.clone() }
     }

@@ -158,3 +158,8 @@ pub enum ShareProof {
     /// The pool is unavailable unless it has this value, which another host has just written.
     Expect(Uid),
 }
+
+impl ShareProof {
+    /// In the answer of a host that finds another value. The leader recognises it, so it must not change.
+    pub const MISMATCH: &str = "lacks what another host has just written";
+}

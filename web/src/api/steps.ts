@@ -20,10 +20,14 @@ export function step<I extends DescMessage>(method: DescMethodUnary<I>, input: M
   return { method, request: create(method.input, input) };
 }
 
+/** Shows the warnings of an answer, if it has any. */
+export function showWarnings(answer: Message & { warnings?: string[] }): void {
+  for (const warning of answer.warnings ?? []) toast.warning(warning);
+}
+
 /** Sends the steps in their order, and shows the warnings of their answers. The first error ends it. */
 export async function perform(steps: readonly (Step | false | undefined)[]): Promise<void> {
   for (const { method, request } of steps.filter((present) => !!present)) {
-    const answer: Message & { warnings?: string[] } = await call(method, request);
-    for (const warning of answer.warnings ?? []) toast.warning(warning);
+    showWarnings(await call(method, request));
   }
 }

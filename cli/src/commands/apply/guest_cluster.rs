@@ -43,7 +43,9 @@ pub(super) async fn apply(
     let Some(current) = current else {
         let request =
             v1::PutGuestClusterRequest { write, project, name, labels: metadata.labels, spec: Some(spec.into()) };
-        change!(session, options, &kind, service_client, create_guest_cluster as CreateGuestCluster, request)?;
+        let answer =
+            change!(session, options, &kind, service_client, create_guest_cluster as CreateGuestCluster, request)?;
+        session.print_warnings(&answer.unwrap_or_default().warnings);
         return Ok(Change::Created);
     };
     let wire = v1::GuestClusterSpec::from(spec.or(current.spec.clone()));

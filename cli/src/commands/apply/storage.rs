@@ -51,7 +51,10 @@ pub(super) async fn apply_pool(
         let spec =
             spec.to_wire(true).map_err(|reason| Failure::failed(format!("Pool {name}: {reason}")).code("BE-1007"))?;
         let request = v1::CreatePoolRequest { write, name: name.clone(), spec: Some(spec) };
-        if change!(session, options, &kind, pool::service_client, create_pool as CreatePool, request)?.is_some() {
+        if let Some(answer) =
+            change!(session, options, &kind, pool::service_client, create_pool as CreatePool, request)?
+        {
+            session.print_warnings(&answer.warnings);
             pool::wait_until_checked(session, &name, options.wait_timeout).await?;
         }
         return Ok(Change::Created);
@@ -79,8 +82,11 @@ pub(super) async fn apply_pool(
         witness_lun,
         remove_schedules: existing.filter(is_removed).collect(),
         put_schedules: schedules.into_iter().flatten().map(Into::into).collect(),
+        take_over: false,
     };
-    change!(session, options, &kind, pool::service_client, update_pool as UpdatePool, request)?;
+    if let Some(answer) = change!(session, options, &kind, pool::service_client, update_pool as UpdatePool, request)? {
+        session.print_warnings(&answer.warnings);
+    }
     Ok(Change::Updated(changes))
 }
 

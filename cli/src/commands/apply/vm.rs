@@ -303,7 +303,8 @@ async fn execute(
         let set = changes.labels.iter().map(|key| (key.clone(), metadata.labels[key].clone())).collect();
         let (project, name) = (project.clone(), name.clone());
         let request = v1::UpdateLabelsRequest { write, project, name, set, remove: Vec::new() };
-        change!(session, options, &request_kind, service_client, update_labels as UpdateLabels, request)?;
+        let answer = change!(session, options, &request_kind, service_client, update_labels as UpdateLabels, request)?;
+        session.print_warnings(&answer.unwrap_or_default().warnings);
     }
     if !changes.rerouted_nics.is_empty() {
         let ((write, request_kind), nics) = (write_options(), changes.rerouted_nics.iter().cloned().map(Into::into));

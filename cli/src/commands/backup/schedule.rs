@@ -45,7 +45,8 @@ pub(super) async fn run(mut session: Session<'_>, verb: ScheduleVerb) -> Result<
     let WriteOptions { write, request_kind } =
         WriteOptions::new(None, uid, revision, "berth backup schedule list".into());
     let request = v1::UpdatePoolRequest { write: Some(write), name: pool.metadata.name.clone(), ..request };
-    send!(session, &request_kind, service_client, update_pool, request)?;
+    let answer = send!(session, &request_kind, service_client, update_pool, request)?;
+    session.print_warnings(&answer.warnings);
     session.print_text(&format!("{done} schedule {name} of pool {}\n", pool.metadata.name))
 }
 

@@ -38,7 +38,8 @@ pub(super) async fn raise(mut session: Session<'_>, to: Option<u32>) -> Result<E
             ClusterServiceClient::new(channel).raise_cluster_version(request).await
         })
         .await?;
-    let v1::RaiseClusterVersionResponse { cluster_version, previous_version } = answer;
+    let v1::RaiseClusterVersionResponse { cluster_version, previous_version, warnings } = answer;
+    session.print_warnings(&warnings);
     let raised = ClusterVersionView { cluster_version, previous_version };
     session.print(&raised, |_| raised.text())?;
     Ok(ExitStatus::Ok)

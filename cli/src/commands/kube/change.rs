@@ -54,7 +54,9 @@ pub(super) async fn create(session: &mut Session<'_>, create: Create) -> Result<
     let later = command_in(&project, &format!("kube kubeconfig {name}"));
     let request =
         v1::PutGuestClusterRequest { write, project, name: name.clone(), labels: labels.into_iter().collect(), spec };
-    let cluster = from_answer(send!(session, &kind, service_client, create_guest_cluster, request)?)?;
+    let answer = send!(session, &kind, service_client, create_guest_cluster, request)?;
+    session.print_warnings(&answer.warnings);
+    let cluster = from_answer(answer)?;
     if waiting.no_wait {
         return session
             .print(&cluster, |_| format!("creating guest cluster {name}; '{later}' prints its kubeconfig\n"));

@@ -131,8 +131,9 @@ pub(super) async fn create(session: &mut Session<'_>, args: Create, kind: Kind) 
         full,
         freeze_ms: freeze.map(to_millis),
     };
-    let job = job::from_answer(send!(session, &kind, service_client, create_snapshot, request)?)?;
-    let job = job::wait::finish(session, job, waiting).await?;
+    let answer = send!(session, &kind, service_client, create_snapshot, request)?;
+    session.print_warnings(&answer.warnings);
+    let job = job::wait::finish(session, job::from_answer(answer)?, waiting).await?;
     let snapshot = get(session, &name).await?;
     session.print(&snapshot, |_| {
         if job.is_running() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use berth_proto::v1;
 use berth_view::MetaView;
 
-use super::create::{creation_goal, print_warnings};
+use super::create::creation_goal;
 use super::{service_client, status_line, wait_for_effect};
 use crate::args::clone::CloneArgs;
 use crate::args::common::WaitArgs;
@@ -47,7 +47,7 @@ pub(in crate::commands) async fn run(
         run_strategy: run_strategy.map_or(default_strategy, Into::into).into(),
     };
     let answer = send!(session, &kind, service_client, clone_vm, request)?;
-    print_warnings(&mut session, &answer.warnings);
+    session.print_warnings(&answer.warnings);
     let metadata = MetaView::from(require_field(answer.vm.as_ref(), "VM")?.meta.clone());
     let job = job::wait::finish_creation(&mut session, &metadata, waiting).await?;
     let wait_timeout = waiting.wait_timeout.unwrap_or(PLACEMENT_TIMEOUT);

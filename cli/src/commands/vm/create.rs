@@ -138,7 +138,7 @@ pub(in crate::commands) async fn run(
     create: Create,
     (requests, warnings): (Vec<v1::CreateVmRequest>, Vec<String>),
 ) -> Result<ExitStatus, Failure> {
-    print_warnings(&mut session, &warnings);
+    session.print_warnings(&warnings);
     if requests.iter().any(|request| request.boot_disk.is_some()) {
         pool::require_support(&mut session).await?;
     }
@@ -173,7 +173,7 @@ pub(in crate::commands) async fn run(
                     failure
                 }
             })?;
-        print_warnings(&mut session, &answer.warnings);
+        session.print_warnings(&answer.warnings);
         answers.push(answer);
     }
     let mut vms = Vec::with_capacity(count);
@@ -216,7 +216,7 @@ async fn dry_run(mut session: Session<'_>, mut requests: Vec<v1::CreateVmRequest
             service_client(channel).create_vm(request).await
         })
         .await?;
-    print_warnings(&mut session, &answer.warnings);
+    session.print_warnings(&answer.warnings);
     let explanation = require_field(answer.explanation, "explanation")?;
     let view = ExplanationView::new(name, String::new(), explanation, answer.revision);
     session.print(&view, |style| render::capacity::explanation(&view, style))?;
@@ -260,7 +260,7 @@ async fn plan_vms(session: &mut Session<'_>, requests: Vec<v1::CreateVmRequest>)
         .await?;
     let mut plans = Vec::with_capacity(vms.len());
     for (name, v1::VmPlan { explanation, error, warnings }) in names.into_iter().zip(vms) {
-        print_warnings(session, &warnings);
+        session.print_warnings(&warnings);
         plans.push(match error {
             Some(v1::PlanError { code, message, hint }) => {
                 let failure = Failure::failed(message).code(code);
@@ -270,12 +270,6 @@ async fn plan_vms(session: &mut Session<'_>, requests: Vec<v1::CreateVmRequest>)
         });
     }
     Ok((plans, revision))
-}
-
-pub(super) fn print_warnings(session: &mut Session<'_>, warnings: &[String]) {
-    for warning in warnings {
-        session.printer.print_warning(warning);
-    }
 }
 
 /// What a new VM does without further requests.

@@ -15,7 +15,7 @@ use berth_view::VolumeView;
 use berth_view::capacity::ExplanationView;
 
 use self::plan::Plan;
-use super::create::{creation_goal, print_warnings};
+use super::create::creation_goal;
 use super::{finish_change, service_client};
 use crate::args::common::JobWaitArgs;
 use crate::args::vm_file::Import;
@@ -50,7 +50,7 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, args: Import) -> 
     let mut volumes = Vec::new();
     match interruptible(Box::pin(create(&mut session, package, request, &mut volumes))).await {
         Ok(answer) => {
-            print_warnings(&mut session, &answer.warnings);
+            session.print_warnings(&answer.warnings);
             Box::pin(finish_change(session, answer, creation_goal, args.waiting)).await
         }
         Err(failure) => {

@@ -33,6 +33,7 @@ pub(super) async fn change_labels(session: &mut Session<'_>, label: Label) -> Re
                 service_client(channel).update_labels(request).await
             })
             .await?;
+    session.print_warnings(&answer.warnings);
     Ok(VmView::from(require_field(answer.vm, "VM")?))
 }
 

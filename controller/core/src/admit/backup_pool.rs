@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use berth_model::placement::Selector;
-use berth_model::storage::{BackupSchedule, PoolAccess, Retention};
-use berth_model::{Bytes, Millis};
-use berth_state::storage::BackupCommand;
-use berth_state::{Body, Cluster, Rejection};
+use berth_model::storage::{BackupSchedule, Pool, PoolAccess, Retention};
+use berth_model::{Bytes, Millis, Name, Uid};
+use berth_state::storage::{BackupCommand, NewObject, StorageCommand};
+use berth_state::{Body, Cluster, Precondition, Rejection};
 
 use super::fields::{parse_name, truncated};
 use super::import::parse_secret;
@@ -64,6 +64,37 @@ pub(crate) fn set_up_backup_pool(view: &Cluster, pool: &str, request: &BackupPoo
     }
     commands.extend(set_schedules(view, pool, &ScheduleChanges { put: schedules.clone(), remove: Vec::new() })?);
     Ok(commands)
+}
+
+/// The commands that make the location of a pool this cluster's, and keep its settings and schedules.
+///
+/// The pool gets a new UID, because hosts of every release stay out of a location whose marker names another one.
+pub(crate) fn take_over_pool(view: &Cluster, name: &Name, expect: Precondition, uid: Uid) -> Result<Vec<Body>, Error> {
+    let in_place = Body::from(BackupCommand::TakeOverPool { pool: name.clone(), uid, expect });
+    if view.info.is_some_and(|info| info.version >= in_place.required_cluster_version()) {
+        return Ok(vec![in_place]);
+    }
+    // Before that, the pool is created again, and the leader finds its backups.
+    let pool = view.pool(name).ok_or_else(|| Rejection::NotFound { kind: "pool".into(), name: name.to_string() })?;
+    let (new, spec) = (NewObject::new(uid, Name::default_project(), name.clone()), pool.spec.clone());
+    let (key, put) = (pool.backups.key.clone(), pool.backups.schedules.clone());
+    // A schedule that has changed since this view must not be lost.
+    let expect = Precondition { revision: expect.revision.or(Some(pool.meta.revision)) };
+    Ok(vec![
+        BackupCommand::DetachPool { pool: name.clone(), expect }.into(),
+        StorageCommand::CreatePool { pool: new, spec }.into(),
+        BackupCommand::SetUpPool { pool: name.clone(), access: PoolAccess::TakeOver, key }.into(),
+        BackupCommand::SetSchedules { pool: name.clone(), put, remove: Vec::new() }.into(),
+    ])
+}
+
+/// Hosts would refuse to write, but only after the request was accepted.
+pub(crate) fn check_not_withheld(view: &Cluster, pool: Option<&Name>) -> Result<(), Error> {
+    let Some(pool) = pool.filter(|name| view.pool(name).is_some_and(Pool::is_withheld)) else { return Ok(()) };
+    let reason =
+        format!("pool {pool} is only read, because this cluster was restored and its original may still use it");
+    Err(Error::from(Rejection::StorageRefused { reason })
+        .hint(format!("if the original is gone, run 'berth pool update {pool} --take-over'")))
 }
 
 /// None without changes.

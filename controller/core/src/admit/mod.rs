@@ -53,7 +53,7 @@ pub use account::{
     parse_right, update_account, update_role,
 };
 pub use backup_pool::{BackupPoolRequest, ScheduleChanges, ScheduleRequest};
-pub(crate) use backup_pool::{set_schedules, set_up_backup_pool};
+pub(crate) use backup_pool::{check_not_withheld, set_schedules, set_up_backup_pool, take_over_pool};
 pub use catalog::{create_instance_type, create_preference, delete_instance_type, delete_preference};
 pub use ceph::CephRequest;
 pub(crate) use ceph::change_ceph;

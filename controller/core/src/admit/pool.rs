@@ -37,6 +37,8 @@ pub struct PoolChanges<'a> {
     /// An empty text means none.
     pub witness_lun: Option<&'a str>,
     pub monitors: &'a [String],
+    /// Whether the location of a backup pool becomes this cluster's.
+    pub takes_over: bool,
 }
 
 /// Request to create a storage class; not validated.

@@ -41,6 +41,7 @@ pub fn create_snapshot(view: &Cluster, request: &CreateSnapshot, random: u128) -
         return Err(Error::invalid("BE-1007", format!("freeze_ms: {} is more than {}", freeze.0, Job::MAX_FREEZE.0)));
     }
     let (snapshot, pool) = (NewObject { labels: labels.clone(), ..snapshot }, choose_pool(view, pool, *is_backup)?);
+    super::check_not_withheld(view, pool.as_ref())?;
     if *is_full {
         let pool =
             pool.filter(|_| *is_backup).ok_or_else(|| Error::invalid("BE-1007", "full: it applies only to backups"))?;

@@ -4,6 +4,7 @@ mod description;
 mod scan;
 mod schedule;
 mod status;
+mod warnings;
 
 use berth_model::storage::{BackupAction, BackupCall, Pool};
 use berth_model::{HostUid, Name};
@@ -13,6 +14,9 @@ pub(crate) use description::{Original, describe, written_by};
 pub(crate) use scan::{Next, Scan};
 pub(crate) use schedule::Scheduler;
 pub use status::{VmBackups, schedules};
+pub use warnings::{
+    backup_warning, guest_cluster_warning, pool_warning, version_warning, vm_warning, withheld_pool_warnings,
+};
 
 use crate::error::Error;
 use crate::ports::Seal;
@@ -35,5 +39,7 @@ pub(crate) fn host_after(view: &Cluster, pool: &Pool, failures: usize) -> Option
     hosts_of(view, pool).nth(failures.checked_rem(hosts_of(view, pool).count())?)
 }
 
+#[cfg(test)]
+mod restored_tests;
 #[cfg(test)]
 mod tests;

@@ -131,7 +131,7 @@ impl Scan {
                     .push_back(StorageCommand::NoteDamage { project, name, file: id.backup, damage, expect }.into());
             }
             let lacks_description = backup.backup_ids().next().and_then(|id| self.listed.get(&id)) == Some(&false);
-            if lacks_description && !backup.facts.is_bare && !self.pool.is_read_only() {
+            if lacks_description && !backup.facts.is_bare && !self.pool.is_only_read() {
                 self.undescribed.push(BackupRef::of(backup));
             }
         }

@@ -61,7 +61,7 @@ impl Scheduler {
             commands: Vec::new(),
         };
         for (pool, name, schedule) in schedules(view) {
-            if pool.backups.is_being_read || hosts_of(view, pool).next().is_none() {
+            if pool.backups.is_being_read || pool.is_withheld() || hosts_of(view, pool).next().is_none() {
                 continue;
             }
             let vms = view.vms.values().filter(|vm| !vm.meta.is_deleting() && schedule.selects(&vm.meta));

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use berth_model::host::Liveness;
 use berth_model::storage::{
-    BackupAction, BackupAnswer, BackupDescription, BackupId, BackupSchedule, FoundBackup, JobAction, Snapshot,
+    BackupAction, BackupAnswer, BackupDescription, BackupId, BackupSchedule, FoundBackup, JobAction, PoolAccess,
+    SecretRef, Snapshot,
 };
 use berth_model::testing::{NOW, host_uid, name, vm_spec, vm_uid, volume_uid};
 use berth_model::vm::{NicSpec, VmSpec};
@@ -331,6 +332,37 @@ fn verification_avoids_hosts_of_release_0_2() {
     let upgraded = world.add_host(2, migrating_inventory());
     world.apply_ok(verify);
     assert_eq!(world.cluster.running_jobs().next().unwrap().host, Some(upgraded));
+}
+
+#[test]
+fn user_data_in_a_pool_without_a_key_is_warned_about() {
+    let (mut world, _) = world_with_backup();
+    let plain = world.add_running_vm(2, vm_spec(1, Bytes::mib(64)), 2);
+    let warnings = |world: &World| {
+        let view = &world.cluster;
+        let (of_vm, of_backup) =
+            (super::vm_warning(view, world.current_vm(vm_uid(1))), super::backup_warning(view, &backups(world)[0]));
+        [super::pool_warning(view, "vault"), of_backup, super::version_warning(view, 2), of_vm]
+            .map(|warning| warning.is_some())
+    };
+    assert_eq!(warnings(&world), [true, true, true, false]);
+    world.apply_ok(put_schedule(BackupSchedule { vms: "app=other".parse().ok(), ..daily_schedule() }));
+    assert_eq!(warnings(&world), [true, true, true, false]);
+    world.apply_ok(put_schedule(daily_schedule()));
+    assert_eq!(warnings(&world), [true; 4]);
+    let view = &world.cluster;
+    let harmless = [
+        super::vm_warning(view, world.current_vm(plain)),
+        super::pool_warning(view, "nfs"),
+        super::version_warning(view, 3),
+    ];
+    assert_eq!(harmless, [None, None, None]);
+
+    // A pool takes a key only until a host has checked it.
+    world.apply_ok(BackupCommand::TakeOverPool { pool: name("vault"), uid: fresh_uid(), expect: ANY }.into());
+    let key = Some(SecretRef { project: Name::default_project(), name: name("key") });
+    world.apply_ok(BackupCommand::SetUpPool { pool: name("vault"), access: PoolAccess::Own, key }.into());
+    assert_eq!(warnings(&world), [false; 4]);
 }
 
 #[test]

@@ -41,6 +41,13 @@ fn role_labels(cluster: &GuestCluster, is_control_plane: bool) -> BTreeMap<Strin
     labels
 }
 
+/// Those that all VMs of its control plane have.
+pub(crate) fn control_plane_labels(cluster: &GuestCluster) -> BTreeMap<String, String> {
+    let mut labels = role_labels(cluster, true);
+    labels.insert(POOL_LABEL.into(), NodePool::CONTROL_PLANE.into());
+    labels
+}
+
 pub(crate) fn balancer(cluster: &GuestCluster, pool: Name) -> LoadBalancerSpec {
     // An emulated API server would fail the check whenever it is busy.
     let http_path = (!cluster.spec.is_slow).then(|| "/readyz".to_owned());

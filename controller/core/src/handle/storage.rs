@@ -56,9 +56,10 @@ impl Control {
         changes: admit::PoolChanges<'_>,
         schedules: &admit::ScheduleChanges,
     ) -> Result<Answer, Error> {
-        let admit::PoolChanges { overcommit_percent, add_devices, witness_lun, monitors } = changes;
+        let admit::PoolChanges { overcommit_percent, add_devices, witness_lun, monitors, takes_over } = changes;
+        let uid = Uid::from_bits(self.environment.random());
         self.propose_change(caller, ClusterWide(Right::ClusterUpdate), |view| {
-            pool_name(view, target)?;
+            let name = pool_name(view, target)?;
             // The update checks the revision, and may add the LUN.
             let mut steps = vec![admit::update_pool(target, overcommit_percent, add_devices)?];
             if let Some(device) = witness_lun {
@@ -66,6 +67,12 @@ impl Control {
             }
             if !monitors.is_empty() {
                 steps.push(admit::set_monitors(&target.name, monitors)?);
+            }
+            if takes_over {
+                if overcommit_percent.is_some() || !add_devices.is_empty() || steps.len() > 1 {
+                    return Err(Error::invalid("BE-1060", "take_over can be combined only with changes of schedules"));
+                }
+                steps = admit::take_over_pool(view, &name, target.precondition(), uid)?;
             }
             steps.extend(admit::set_schedules(view, &target.name, schedules)?);
             all_or_none(view, &caller.actor, steps)
@@ -177,7 +184,9 @@ impl Control {
 
     pub async fn delete_snapshot(&self, caller: &Caller, target: &Target) -> Result<Answer, Error> {
         self.propose_change(caller, InProject(Right::VolumeDelete, &target.project), |view| {
-            let Meta { project, name, .. } = admit::find_snapshot(view, target)?.meta.clone();
+            let snapshot = admit::find_snapshot(view, target)?;
+            admit::check_not_withheld(view, snapshot.backup_pool())?;
+            let Meta { project, name, .. } = snapshot.meta.clone();
             Ok(StorageCommand::DeleteSnapshot { project, name, expect: target.precondition() }.into())
         })
         .await

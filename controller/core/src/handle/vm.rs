@@ -27,9 +27,12 @@ impl Control {
         .await
     }
 
-    /// What the guest will ignore of the request from which this VM was created or planned.
+    /// What the guest will ignore of the request from which this VM was created or planned, and what a schedule will expose.
     pub fn seed_warnings(&self, request: &CreateVm, vm: &Vm) -> Vec<String> {
-        admit::seed_warnings(&self.applied_state(), request, vm, &*self.seal)
+        let view = self.applied_state();
+        let mut warnings = admit::seed_warnings(&view, request, vm, &*self.seal);
+        warnings.extend(crate::backups::vm_warning(&view, vm));
+        warnings
     }
 
     /// Changes the spec of a VM: any field while it is not placed, afterwards only some.

@@ -78,7 +78,7 @@ impl BackupLists {
                 self.failures.remove(&uid);
                 self.scans.insert(uid, None);
                 return step
-                    .after(if scan.pool.is_read_only() { READ_ONLY_INTERVAL } else { INTERVAL }, (uid, Event::Due));
+                    .after(if scan.pool.is_only_read() { READ_ONLY_INTERVAL } else { INTERVAL }, (uid, Event::Due));
             }
         }
         self.scans.insert(uid, Some((host, scan)));

@@ -11,6 +11,7 @@ use berth_model::storage::{
 };
 use berth_model::{HostUid, Millis, Uid};
 use berth_state::Body;
+use berth_state::restore::may_be_complete_in_original;
 use berth_state::storage::StorageCommand;
 
 use super::duty::{Duty, Step, check_accepted};
@@ -219,6 +220,10 @@ impl Runner {
         if matches!(&work, Work::Copy { copies, .. } if copies.is_empty()) {
             let result = JobResult::Copied { disks: Vec::new(), consistency: SnapshotConsistency::Offline };
             return finish(job, host_uid, result, step);
+        }
+        if matches!(&job.action, JobAction::Delete { file } if may_be_complete_in_original(view, file)) {
+            tracing::warn!(job = %uid, "the job to {} leaves it, because it may be in use", job.description);
+            return finish(job, host_uid, JobResult::Done, step);
         }
         // Without its secret, the task fails on the host with the answer of the server.
         let secret = secret_of_job(view, services.seal(), job).unwrap_or_default();

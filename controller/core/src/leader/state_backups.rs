@@ -48,7 +48,9 @@ impl Duty for StateBackups {
 
     fn look(&mut self, step: &mut Step<'_, Event>) {
         let view = step.view;
-        for (pool, name, schedule) in schedules(view).filter(|(_, _, schedule)| schedule.saves_state) {
+        for (pool, name, schedule) in
+            schedules(view).filter(|(pool, _, schedule)| schedule.saves_state && !pool.is_withheld())
+        {
             if !std::mem::replace(&mut self.has_timer, true) {
                 step.after(INTERVAL, Event::Timer);
             }

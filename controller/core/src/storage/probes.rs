@@ -1,7 +1,8 @@
 //! Decides how hosts check their pools (invariant: A shared pool is proven).
 //!
 //! In each round, one host that has a shared directory writes a fresh value into it, and the others must read that
-//! value. So neither an empty mount point nor a copy of the directory is taken for the pool.
+//! value. So neither an empty mount point nor a copy of the directory is taken for the pool. Only when all hosts that had
+//! it are dead, its marker must do.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +31,7 @@ pub(crate) struct ProbeRound {
 
 /// A read-only pool takes no value, and a copy of it serves as well.
 fn is_shared_directory(pool: &Pool) -> bool {
-    !pool.is_read_only()
+    !pool.is_only_read()
         && matches!(pool.spec.kind, PoolKind::SharedDirectory { .. } | PoolKind::BackupDirectory { .. })
 }
 
@@ -39,6 +40,20 @@ fn knows_kind(host: &Host, pool: &Pool) -> bool {
     // A restarted daemon reports its machines late. Left out meanwhile, the pool would lose its key, which the keeper needs.
     let has_keeper = host.failover.keeper != KeeperStatus::Missing;
     !matches!(pool.spec.kind, PoolKind::Rbd(_)) || has_keeper || host.inventory.machines.can_migrate()
+}
+
+/// Whether a host is lost, and its VMs are no longer waited for: it was confirmed dead or fenced, or it had none.
+fn is_given_up(view: &Cluster, host: &Host) -> bool {
+    let is_fenced = host.failover.fence.is_some_and(|fence| fence.proof.is_some());
+    host.liveness == Liveness::Lost
+        && host.awaiting_report_since.is_none()
+        && (is_fenced || view.vms_on(host.uid()).next().is_none())
+}
+
+/// Whether a host has found another value than the one that was just written.
+fn has_copy(view: &Cluster, pool: &Pool, host: &Host) -> bool {
+    let state = view.pool_on_host(pool, host.uid());
+    matches!(state, Some(PoolOnHost::Unavailable { reason }) if reason.contains(ShareProof::MISMATCH))
 }
 
 impl ProbeRound {
@@ -51,14 +66,16 @@ impl ProbeRound {
 
     /// The hosts that may write the value or the marker of a pool, in the order in which to ask them.
     pub(crate) fn writers<'a>(&self, view: &'a Cluster, pool: &Pool) -> Vec<&'a Host> {
-        if !is_shared_directory(pool) && (pool.is_initialised || pool.is_read_only() || !pool.spec.kind.is_shared()) {
+        if !is_shared_directory(pool) && (pool.is_initialised || pool.is_only_read() || !pool.spec.kind.is_shared()) {
             return Vec::new();
         }
         let last = self.last_writers.get(&pool.meta.uid).copied();
         let is_proven = |host: &&Host| Some(host.uid()) == last || view.pool_space(pool, host).is_ok();
         let mut hosts: Vec<&Host> = view.hosts.values().map(AsRef::as_ref).collect();
-        if hosts.iter().any(is_proven) {
+        if hosts.iter().any(|host| is_proven(host) && !is_given_up(view, host)) {
             hosts.retain(is_proven);
+        } else if hosts.iter().any(is_proven) {
+            hosts.retain(|host| !has_copy(view, pool, host));
         }
         hosts.retain(|host| host.liveness == Liveness::Alive && knows_kind(host, pool));
         hosts.sort_by_key(|host| &host.meta.name);
@@ -97,12 +114,24 @@ impl ProbeRound {
         }
         let written = self.written.get(&pool.meta.uid).copied();
         if written.is_none() {
+            // The state is the only memory of a copy.
+            if is_shared_directory(pool) && has_copy(view, pool, host) {
+                let reason = format!(
+                    "its directory {}; if the hosts that had the original never return, remove them with 'berth host remove'",
+                    ShareProof::MISMATCH
+                );
+                return Err(PoolOnHost::Unavailable { reason });
+            }
             if let Some(reason) = self.failures.get(&pool.meta.uid) {
                 return Err(PoolOnHost::Unavailable { reason: reason.clone() });
             }
             if is_shared_directory(pool) {
-                let reason = "no host that is known to have the directory answers".into();
-                return Err(view.pool_on_host(pool, host.uid()).cloned().unwrap_or(PoolOnHost::Unavailable { reason }));
+                let reason = "no host that is known to have the directory answers; if they are dead, run 'berth host \
+                              confirm-dead' for each"
+                    .into();
+                let ready =
+                    view.pool_on_host(pool, host.uid()).filter(|state| matches!(state, PoolOnHost::Ready { .. }));
+                return Err(ready.cloned().unwrap_or(PoolOnHost::Unavailable { reason }));
             }
         }
         // A local directory that should have disks and has no marker is not mounted.

@@ -3,7 +3,7 @@
 use berth_model::Name;
 use berth_model::ceph::Ceph;
 use berth_model::session::UserData;
-use berth_model::storage::{BackupAccess, Job, JobAction, PoolKind, RbdPool, SecretRef};
+use berth_model::storage::{BackupAccess, Job, JobAction, PoolAccess, PoolKind, RbdPool, SecretRef};
 use berth_state::Cluster;
 
 use crate::admit;
@@ -23,9 +23,11 @@ pub(crate) fn access_of_job(view: &Cluster, seal: &dyn Seal, job: &Job) -> Backu
 }
 
 pub(crate) fn access_of_pool(view: &Cluster, seal: &dyn Seal, pool: &Name) -> Result<BackupAccess, Error> {
-    let Some(backups) = view.pool(pool).map(|pool| &pool.backups) else { return Ok(BackupAccess::default()) };
-    let key = backups.key.as_ref().map(|key| open(view, seal, key)).transpose()?;
-    Ok(BackupAccess { access: backups.access, key, era: berth_state::restore::era(view) })
+    let Some(pool) = view.pool(pool) else { return Ok(BackupAccess::default()) };
+    let key = pool.backups.key.as_ref().map(|key| open(view, seal, key)).transpose()?;
+    // Invariant: A restored cluster takes no pool unasked.
+    let access = if pool.is_withheld() { PoolAccess::ReadOnly } else { pool.backups.access };
+    Ok(BackupAccess { access, key, era: berth_state::restore::era(view) })
 }
 
 fn backup_pool_of<'a>(view: &'a Cluster, job: &'a Job) -> Option<&'a Name> {

@@ -8,10 +8,10 @@ use berth_model::session::Report;
 use berth_model::storage::{ImageImport, ImageSource, PoolOnHost, ShareProof, Work};
 use berth_model::testing::{IMAGE_SIZE, MachineShape, digest, full_report, host_uid, name, vm_spec, volume_uid};
 use berth_model::{Bytes, Name};
-use berth_state::Precondition;
 use berth_state::storage::{SnapshotSource, StorageCommand, VolumeContent};
 use berth_state::testing::storage::{create_snapshot, create_volume_in, new_object};
 use berth_state::testing::{World, report_host_command};
+use berth_state::{Body, Precondition};
 
 use super::{MissingImages, ProbeRound, job_task, removable_images};
 
@@ -79,6 +79,35 @@ fn shared_directory_must_show_the_value_just_written() {
     round.advance();
     assert!(!round.record_write(pool, writer, value, &PoolOnHost::Unavailable { reason: "it hangs".into() }));
     assert_eq!(round.probe(view, pool, reader), Err(PoolOnHost::Unavailable { reason: "on host h1: it hangs".into() }));
+}
+
+#[test]
+fn another_host_writes_when_all_proven_ones_are_dead() {
+    for pool in ["nfs", "vault"] {
+        let (mut world, mut round) = (World::with_pools(), ProbeRound::default());
+        let pool = &world.cluster.pool(&name(pool)).unwrap().clone();
+        let note = |world: &mut World, state| {
+            world.apply_ok(StorageCommand::NotePools { host: host_uid(2), pools: vec![(pool.meta.uid, state)] }.into());
+        };
+        let (first, second) = (world.cluster.hosts[&host_uid(1)].clone(), world.cluster.hosts[&host_uid(2)].clone());
+        round.record_write(pool, &first, pool.meta.uid, world.cluster.pool_on_host(pool, first.uid()).unwrap());
+        round.advance();
+        let writers =
+            |world: &World| round.writers(&world.cluster, pool).iter().map(|host| host.uid()).collect::<Vec<_>>();
+        note(&mut world, PoolOnHost::Unavailable { reason: "it is not mounted".into() });
+        world.add_running_vm(1, vm_spec(1, Bytes::mib(64)), 1);
+        world.set_liveness(host_uid(1), Liveness::Lost);
+        assert_eq!(writers(&world), [], "its VMs may still use the original");
+        assert!(format!("{:?}", round.probe(&world.cluster, pool, &second)).contains("berth host confirm-dead"));
+        world.apply_ok(Body::ConfirmDead { host: host_uid(1), expect: Precondition::default() });
+        assert_eq!(writers(&world), [host_uid(2)]);
+
+        note(&mut world, PoolOnHost::Unavailable { reason: format!("it {}", ShareProof::MISMATCH) });
+        let state = round.probe(&world.cluster, pool, &second).unwrap_err();
+        assert!(format!("{state:?}").contains("berth host remove"));
+        note(&mut world, state);
+        assert_eq!(writers(&world), [], "it is known to have a copy");
+    }
 }
 
 #[test]

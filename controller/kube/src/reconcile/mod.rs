@@ -81,9 +81,15 @@ impl From<Rejection> for Blocked {
 
 /// Stores an object, and brings it as far as it can get in the same transaction. Returns warnings.
 pub(crate) fn store_and_advance(draft: &mut Draft, change: Change<'_>, object: &mut Value) -> Result<Vec<String>> {
-    let Some(Stored { key, is_spec_changed, warnings }) = change.store(draft, object)? else { return Ok(Vec::new()) };
+    let Some(Stored { key, is_spec_changed, mut warnings }) = change.store(draft, object)? else {
+        return Ok(Vec::new());
+    };
     // A write of metadata alone, such as the removal of a finalizer, must succeed even if the spec can never work.
     advance(draft, &key, if is_spec_changed { Mode::Request } else { Mode::Background })?;
+    if is_spec_changed && key.kind == KubeKind::VirtualMachine {
+        let vm = key.name.parse().ok().and_then(|name| draft.view().vm_by_name(&key.project, &name));
+        warnings.extend(vm.and_then(|vm| berth_control::backups::vm_warning(draft.view(), vm)));
+    }
     Ok(warnings)
 }
 

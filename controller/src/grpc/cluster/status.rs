@@ -54,6 +54,12 @@ pub(super) async fn get_cluster_status(
     let cluster_warnings = log.warnings.iter().filter(|warning| !warnings::is_local(warning));
     all.extend(cluster_warnings.map(|warning| warnings::log_warning_to_wire(warning, "")));
     all.extend(member_warnings);
+    let withheld = berth_control::backups::withheld_pool_warnings(&view);
+    all.extend(withheld.map(|message| v1::Warning {
+        kind: "BackupPoolWithheld".into(),
+        member: String::new(),
+        message,
+    }));
     Ok(v1::ClusterStatus {
         cluster: info.map(|info| info.id.to_string()).unwrap_or_default(),
         incarnation: info.map(|info| info.incarnation.0).unwrap_or_default(),

@@ -1,6 +1,7 @@
 //! The cluster version, which an operator raises after upgrading every controller.
 
 use berth_control::Caller;
+use berth_control::backups::version_warning;
 use berth_model::access::Right;
 use berth_proto::status::to_status;
 use berth_proto::v1;
@@ -24,7 +25,8 @@ pub(super) async fn raise(
         shared.cluster_handle.raise_cluster_version(&caller, to).await.map_err(error::status)?;
         tracing::info!(%actor, from = previous_version, to, "raised the cluster version");
     }
-    Ok(v1::RaiseClusterVersionResponse { cluster_version: to, previous_version })
+    let warnings = version_warning(&shared.cluster_handle.applied_state(), previous_version).into_iter().collect();
+    Ok(v1::RaiseClusterVersionResponse { cluster_version: to, previous_version, warnings })
 }
 
 /// The version to raise to, or why it cannot be raised now.

@@ -144,6 +144,12 @@ pub enum BackupCommand {
         schedule: Name,
         at: Timestamp,
     },
+    /// Gives a pool this new UID, with which it claims its location. Every other copy of the cluster has the old one.
+    TakeOverPool {
+        pool: Name,
+        uid: Uid,
+        expect: Precondition,
+    },
 }
 
 impl From<BackupCommand> for Body {
@@ -167,6 +173,7 @@ impl BackupCommand {
             Self::Forget { .. } => "ForgetBackup",
             Self::NotePoolRead { .. } => "NotePoolRead",
             Self::NoteStateSaved { .. } => "NoteStateSaved",
+            Self::TakeOverPool { .. } => "TakeOverPool",
         }
     }
 
@@ -205,7 +212,7 @@ impl BackupCommand {
                     .map(|right| (right, None))
                     .into()
             }
-            Self::DetachPool { .. } => vec![(Right::ClusterUpdate, None)],
+            Self::DetachPool { .. } | Self::TakeOverPool { .. } => vec![(Right::ClusterUpdate, None)],
             Self::Create { backup, source, freeze, .. } => {
                 let plain = StorageCommand::CreateSnapshot {
                     snapshot: backup.clone(),

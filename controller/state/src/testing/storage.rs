@@ -87,7 +87,12 @@ pub fn finish_job(job: &Job, succeeds: bool) -> Body {
 impl World {
     /// Hosts 1 and 2, both with the pools `fast` (local), `nfs`, `san` (two LUNs) and `vault` (backups).
     pub fn with_pools() -> Self {
-        let mut world = Self::new();
+        Self::with_pools_at(crate::Cluster::NEWEST_VERSION)
+    }
+
+    /// The same with this cluster version.
+    pub fn with_pools_at(version: u32) -> Self {
+        let mut world = Self::with_version(version);
         for (object_name, kind) in [
             ("fast", PoolKind::Directory { path: "/srv/fast".into() }),
             ("nfs", PoolKind::SharedDirectory { path: "/mnt/nfs".into() }),

@@ -74,9 +74,8 @@ impl DirectoryPool {
         match probe.proof {
             Some(ShareProof::Write(value)) => write(value.as_str())?,
             Some(ShareProof::Expect(value)) if content.trim_ascii() != value.as_str().as_bytes() => {
-                return Err(unusable(
-                    "lacks what another host has just written; mount the shared file system there, not a copy",
-                ));
+                let problem = format!("{}; mount the shared file system there, not a copy", ShareProof::MISMATCH);
+                return Err(unusable(&problem));
             }
             Some(ShareProof::Expect(_)) | None => {}
         }

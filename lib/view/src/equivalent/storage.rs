@@ -157,7 +157,8 @@ pub(super) fn update_pool(request: &mut v1::UpdatePoolRequest) -> Option<Command
         .word(take(&mut request.name))
         .each("overcommit", request.overcommit_percent.take().map(percent))
         .each("device", take(&mut request.add_devices))
-        .each("monitor", take(&mut request.monitors));
+        .each("monitor", take(&mut request.monitors))
+        .flag("take-over", take(&mut request.take_over));
     Some(match request.witness_lun.take() {
         Some(lun) if lun.is_empty() => command.flag("no-witness", true),
         lun => command.each("witness", lun),

@@ -1,7 +1,7 @@
 // The backup schedules of a pool. Each change is one of the pool.
 import { Plus } from "lucide-react";
 
-import { call, step, useCan, useProjects, writeTo } from "@/api";
+import { call, showWarnings, step, useCan, useProjects, writeTo } from "@/api";
 import { type BackupSchedule, PoolService, type StoragePool } from "@/gen/berth/v1/pool_pb";
 import { nameError } from "@/lib/format";
 import {
@@ -51,7 +51,7 @@ function EditSchedule({ pool, schedule, onClose }: Closable & { pool: StoragePoo
       invalid={!request || isTaken}
       // The command for this request is the one that creates a schedule.
       {...(!schedule && { equivalent: [request && step(PoolService.method.updatePool, request)] })}
-      onSubmit={() => call(PoolService.method.updatePool, read.need(request))}
+      onSubmit={async () => showWarnings(await call(PoolService.method.updatePool, read.need(request)))}
       onClose={onClose}
     >
       {!schedule && (

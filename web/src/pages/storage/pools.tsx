@@ -40,6 +40,7 @@ export function kindOf({ spec }: StoragePool): string {
 export function PoolBadge({ pool }: { pool: StoragePool }) {
   if (pool.health.startsWith("HEALTH_ERR")) return <Badge tone="bad">Ceph error</Badge>;
   if (pool.health.startsWith("HEALTH_WARN")) return <Badge tone="warn">Ceph warning</Badge>;
+  if (pool.withheld) return <Badge tone="warn">Only read</Badge>;
   return pool.readyHosts > 0 ? (
     <Badge tone="good">On {plural(pool.readyHosts, "host")}</Badge>
   ) : (
@@ -132,7 +133,7 @@ export function CreatePool({ onClose }: Closable) {
         <FieldRow>
           <SecretField
             label="Encryption key"
-            hint="64 hexadecimal digits. Keep a copy outside the cluster."
+            hint="64 hexadecimal digits. Keep a copy outside the cluster. Without a key, disks and user data are in plain text."
             {...bind("key")}
           />
           <SelectField label="Backups of another cluster" options={ACCESS} {...bind("access")} />
@@ -200,6 +201,20 @@ function EditPool({ pool: { meta, spec }, onClose }: Closable & { pool: StorageP
   );
 }
 
+function TakeOverPool({ pool: { meta }, onClose }: Closable & { pool: StoragePool }) {
+  return (
+    <ConfirmChange
+      title={`Take the pool ${meta?.name} over?`}
+      action="Take over"
+      done={`Taking the pool ${meta?.name} over`}
+      method={PoolService.method.updatePool}
+      request={() => ({ write: writeTo(meta), name: meta?.name ?? "", takeOver: true })}
+      loses={["Any other cluster that uses this location can no longer write backups there."]}
+      onClose={onClose}
+    />
+  );
+}
+
 function DeletePool({ pool: { meta }, onClose }: Closable & { pool: StoragePool }) {
   const [, navigate] = useLocation();
   return (
@@ -223,6 +238,7 @@ export function usePoolActions(): (pool: StoragePool) => MenuItem[] {
     const mayChange = can("cluster.update", "") && !isBuiltIn;
     return [
       mayChange && !holdsBackups(pool) && { label: "Change…", onSelect: opener(EditPool, { pool }) },
+      mayChange && holdsBackups(pool) && { label: "Take over…", onSelect: opener(TakeOverPool, { pool }) },
       mayChange && { label: "Delete…", danger: true, onSelect: opener(DeletePool, { pool }) },
     ];
   };

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use berth_model::project::Quota;
 use berth_model::storage::{BackupSchedule, Job, JobAction, Pool, PoolAccess, Snapshot};
-use berth_model::{Bytes, Name, Uid};
+use berth_model::{Bytes, Meta, Name, Uid};
 
 use super::replace::{self, Scope};
-use super::{copy, derive_uid, job, not_found, pool, recreate, refused, snapshot};
+use super::{check_revision, copy, derive_uid, job, not_found, pool, recreate, refused, snapshot};
 use crate::storage::{BackupCommand, BackupRef};
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
 
@@ -30,6 +30,7 @@ pub(super) fn execute(
             pool.backups.is_being_read = *access != PoolAccess::Own;
             Ok(put_pool(cluster, changes, pool))
         }
+        BackupCommand::TakeOverPool { pool, uid, expect } => take_over(cluster, changes, pool, *uid, *expect),
         BackupCommand::SetSchedules { pool, put, remove } => set_schedules(cluster, changes, pool, put, remove),
         BackupCommand::DetachPool { pool, expect } => {
             find_pool(cluster, pool)?;
@@ -130,6 +131,25 @@ fn put_pool(cluster: &mut Cluster, changes: &mut Vec<Change>, pool: Pool) -> Out
         cluster.set_pool(changes, &pool.meta.name.clone(), Some(pool));
     }
     Outcome::Done
+}
+
+fn take_over(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    name: &Name,
+    uid: Uid,
+    expect: Precondition,
+) -> Result<Outcome, Rejection> {
+    let mut pool = find_pool(cluster, name)?;
+    check_revision("pool", name, pool.meta.revision, expect)?;
+    pool.meta.uid = uid;
+    pool.meta.annotations.remove(Meta::RESTORED_ANNOTATION);
+    (pool.is_initialised, pool.backups.access, pool.backups.is_being_read) = (false, PoolAccess::TakeOver, true);
+    // The newest state in the pool may be that of the other cluster, so the schedules save this one at once.
+    pool.backups.state_saved_at.clear();
+    // To those who watch, an object never changes its UID.
+    cluster.set_pool(changes, name, None);
+    Ok(put_pool(cluster, changes, pool))
 }
 
 fn set_schedules(

@@ -29,6 +29,7 @@ stored_enum! {
         Forget { backup: BackupRef },
         NotePoolRead { pool: Uid },
         NoteStateSaved { pool: Uid, schedule: Name, at: Timestamp },
+        #[since(4)] TakeOverPool { pool: Name, uid: Uid, expect: Precondition },
     }
 }
 

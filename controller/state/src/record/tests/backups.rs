@@ -98,3 +98,14 @@ fn backups_golden_bytes() {
     assert_eq!(decode_saved_backup(&written[1].1).unwrap(), saved);
     assert!(decode_snapshot(&encode_snapshot(&world.cluster).unwrap()).unwrap() == world.cluster);
 }
+
+#[test]
+fn take_over_golden_bytes() {
+    let (pool, uid, expect) = (name("vault"), new_object("u").uid, crate::Precondition::default());
+    let body = Body::from(BackupCommand::TakeOverPool { pool, uid, expect });
+    assert_eq!(body.required_cluster_version(), 4);
+    let batch = Batch { proposed_at: NOW, commands: vec![Command { request: None, actor: operator_actor(), body }] };
+    let written = [("Batch".into(), encode_batch(&batch).unwrap())];
+    assert_golden("cluster-4-backups.hex", include_str!("../golden/cluster-4-backups.hex"), &written);
+    assert_eq!(decode_batch(&written[0].1).unwrap(), batch);
+}

@@ -226,7 +226,13 @@ async fn saved_state_finds_later_backups() {
     assert_eq!(phases(world).await, ["Damaged", "Ready"]);
     berth(world, "backup verify later").await;
 
-    // What a cluster that was restored later leaves in the pool.
-    shell(&vault, "for file in eras/*; do echo $(($(cat $file) + 4)) > $file; done");
+    assert!(try_berth(world, "backup delete later").await.err.contains("its original may still use it"));
+    berth(world, "pool update vault --take-over").await;
+
+    // What a cluster that was restored later, and told to take over, leaves in the pool.
+    shell(&vault, "mkdir -p eras; echo 99999999999 > eras/$(cat berth-backup-pool)");
     wait_for_output(world, "pool show vault", "a restored copy of this cluster").await;
+    berth(world, "pool update vault --take-over").await;
+    berth(world, "backup create again --vm web").await;
+    assert!(berth(world, "backup schedule list").await.contains("state"));
 }
