@@ -48,8 +48,8 @@ struct Watched {
 struct Prober {
     /// The state that `watched` was made from.
     revision: Revision,
-    /// The probes of each VirtualMachine by its UID, with the generation that has them, to decrypt each spec only once.
-    specs: BTreeMap<Uid, (u64, Probes)>,
+    /// The probes of each VirtualMachine by its UID, with the revision that has them, to decrypt each record only once.
+    specs: BTreeMap<Uid, (Revision, Probes)>,
     watched: BTreeMap<Id, Watched>,
 }
 
@@ -61,9 +61,13 @@ fn running(view: &Cluster, key: &Key) -> Option<(VmSource, Uid)> {
 }
 
 fn probes_of(seal: &dyn Seal, stored: &KubeObject) -> Probes {
-    let object = Body::open(seal, stored).unwrap_or_default().object;
+    let Body { object, later_rules, .. } = Body::open(seal, stored).unwrap_or_default();
     let named = |name| Some((name, probe(&object["spec"]["template"]["spec"], name).ok()??));
-    [READINESS, LIVENESS].into_iter().filter_map(named).collect()
+    [READINESS, LIVENESS]
+        .into_iter()
+        .filter(|name| later_rules.allows_probe(name) == Some(true))
+        .filter_map(named)
+        .collect()
 }
 
 impl Prober {
@@ -75,8 +79,8 @@ impl Prober {
         let (mut specs, mut watched) = (std::mem::take(&mut self.specs), std::mem::take(&mut self.watched));
         let records = view.projects.keys().flat_map(|project| view.kube.in_project(KubeKind::VirtualMachine, project));
         for stored in records.collect::<Vec<_>>() {
-            let generation = stored.meta.generation.0;
-            let known = specs.remove(&stored.meta.uid).filter(|(known, _)| *known == generation);
+            let revision = stored.meta.revision;
+            let known = specs.remove(&stored.meta.uid).filter(|(known, _)| *known == revision);
             let probes = known.map_or_else(|| probes_of(seal, stored), |(_, probes)| probes);
             for (name, probe) in &probes {
                 let key = Key::of_stored(stored);
@@ -86,7 +90,7 @@ impl Prober {
                 let new = || Watched { key, vm: vm.meta.clone(), probe: probe.clone(), due, streak: (false, 0) };
                 self.watched.insert((uid, *name), kept.unwrap_or_else(new));
             }
-            self.specs.insert(stored.meta.uid, (generation, probes));
+            self.specs.insert(stored.meta.uid, (revision, probes));
             tokio::task::coop::consume_budget().await;
         }
     }

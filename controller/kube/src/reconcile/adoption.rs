@@ -58,13 +58,15 @@ pub(super) fn keep_instance(draft: &mut Draft, stored: &KubeObject, progress: &m
 
 /// Makes a VM the owner of the DataVolume that one of its templates names, unless that has a controller.
 ///
-/// It is deleted with the VM from then on, so an author who may not delete volumes only uses it.
+/// It is deleted with the VM from then on, so an author who may not delete volumes only uses it. So does a VM that
+/// may have been written before there was adoption (invariant: Later rules delete nothing earlier).
 pub(super) fn adopt_data_volume(draft: &mut Draft, vm: &KubeObject, name: &str) -> Step {
     let (view, project) = (draft.view(), &vm.meta.project);
     let target = Target::new(Resource::DataVolume, project, name);
     let rights = [Right::VolumeUpdate, Right::VolumeDelete];
     if view.kube.find(KubeKind::DataVolume, project, name).is_none_or(|stored| stored.meta.is_deleting())
         || !rights.into_iter().all(|right| view.is_allowed(&vm.author, right, Some(project)))
+        || !Body::open(draft.seal(), vm)?.later_rules.adopts(name)
     {
         return Ok(());
     }

@@ -85,17 +85,16 @@ pub(super) fn is_garbage(draft: &Draft, stored: &KubeObject) -> bool {
     // Objects of the whole cluster are never collected.
     stored.kind.is_namespaced()
         && !stored.owner_uids.is_empty()
-        && Body::open(draft.seal(), stored).is_ok_and(|Body { object, .. }| {
+        && Body::open(draft.seal(), stored).is_ok_and(|Body { object, later_rules, .. }| {
             !is_protected(&source, &object)
-                && object["metadata"]["ownerReferences"]
-                    .items()
-                    .iter()
-                    .all(|owner| is_gone(draft.view(), stored, owner))
+                && object["metadata"]["ownerReferences"].items().iter().all(|owner| {
+                    later_rules.follows_owner(stored, &object, owner) && is_gone(draft.view(), stored, owner)
+                })
         })
 }
 
 /// An owner of an unknown kind is never gone. One in another namespace always is, as in Kubernetes.
-fn is_gone(view: &Cluster, dependent: &KubeObject, owner: &Value) -> bool {
+pub(super) fn is_gone(view: &Cluster, dependent: &KubeObject, owner: &Value) -> bool {
     let Some(resource) = Resource::of_kind(owner["apiVersion"].text(), owner["kind"].text()) else { return false };
     // Their objects have derived UIDs that are not checked here.
     if resource.is_event() || matches!(resource, Resource::PersistentVolume | Resource::Definition) {

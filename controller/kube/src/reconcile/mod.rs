@@ -9,6 +9,7 @@ mod data_source;
 pub(crate) mod deletion;
 mod disks;
 mod image;
+pub(crate) mod later_rules;
 pub(crate) mod leader;
 mod restore;
 mod secret;
@@ -96,6 +97,7 @@ pub(crate) fn store_and_advance(draft: &mut Draft, change: Change<'_>, object: &
 /// Adds the commands that bring an object as far as it can get now.
 fn advance(draft: &mut Draft, key: &KubeKey, mode: Mode) -> Result<()> {
     let Some(stored) = draft.view().kube.get(key).cloned() else { return Ok(()) };
+    let stored = later_rules::catch_up(draft, stored);
     if !stored.meta.is_deleting() && deletion::is_garbage(draft, &stored) {
         return deletion::begin(draft, &Actor::leader(), KubeObject::clone(&stored));
     }

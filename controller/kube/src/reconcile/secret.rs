@@ -66,6 +66,6 @@ pub(super) fn add_token(draft: &mut Draft, stored: &KubeObject, mut secret: Valu
         secret["data"][key] = BASE64_STANDARD.encode(value).into();
     }
     secret["metadata"]["annotations"]["kubernetes.io/service-account.uid"] = account.meta.uid.as_str().into();
-    let body = seal(draft, stored.meta.uid, &Body { object: secret, ..Body::default() })?;
+    let body = seal(draft, stored.meta.uid, &Body { object: secret, ..Body::open(draft.seal(), stored)? })?;
     Ok(put(draft, &Actor::leader(), KubeAction::Update, KubeObject { body, ..stored.clone() })?)
 }

@@ -6,6 +6,7 @@
 
 use berth_control::Seal;
 use berth_control::status::vm_status_on;
+use berth_model::access::Right;
 use berth_model::kube::KubeProgress;
 use berth_model::vm::{DeviceKey, DomainState, RunStrategy, StopReason, Vm, VmPhase, VmStatus};
 use berth_model::{ConditionStatus, Timestamp, Uid};
@@ -16,10 +17,10 @@ use super::migration::{migratable_condition, migration_state};
 use super::{condition, derived_uid, mark_deleted, owner_reference};
 use crate::json::{self, Json as _};
 use crate::resource::Resource;
-use crate::source::VmSource;
+use crate::source::{Body, VmSource};
 use crate::translate::disks;
 use crate::translate::mobility::{cpu_model_name, eviction_name};
-use crate::translate::probe::{READINESS, probe};
+use crate::translate::probe::{self, LIVENESS, READINESS, probe};
 
 pub(crate) const NODE_LABEL: &str = "kubevirt.io/nodeName";
 
@@ -75,19 +76,28 @@ pub(super) fn last_change(vm: &Vm) -> Timestamp {
     vm.observed.as_ref().map_or(vm.meta.created_at, |observed| observed.since)
 }
 
-/// True without a probe.
-pub(super) fn passes_readiness_probe(source: &VmSource, spec: &Value) -> bool {
+/// The fields of the probes that do not run, because their writer lacked the rights.
+fn refused_probes(source: &VmSource, seal: &dyn Seal, spec: &Value) -> Vec<&'static str> {
+    let mut fields: Vec<_> = [READINESS, LIVENESS].into_iter().filter(|field| !spec[field].is_null()).collect();
+    let body = source.stored.as_ref().filter(|_| !fields.is_empty()).and_then(|stored| Body::open(seal, stored).ok());
+    fields.retain(|field| body.as_ref().is_some_and(|body| body.later_rules.allows_probe(field) == Some(false)));
+    fields
+}
+
+/// True without a probe that runs.
+pub(super) fn passes_readiness_probe(source: &VmSource, seal: &dyn Seal, spec: &Value) -> bool {
     // An earlier release may have stored a probe as an unknown field. It runs from cluster version 3 on, which is also when
     // the eviction strategy is applied.
     let is_probed =
         |progress: &&KubeProgress| progress.is_eviction_applied && matches!(probe(spec, READINESS), Ok(Some(_)));
     let progress = source.stored.as_ref().map(|stored| &stored.progress);
     progress.filter(is_probed).is_none_or(|progress| progress.ready_instance == uid(source))
+        || refused_probes(source, seal, spec).contains(&READINESS)
 }
 
 /// The conditions that a VM and its instance share.
-pub(super) fn conditions(source: &VmSource, spec: &Value, vm: &Vm, status: &VmStatus) -> Vec<Value> {
-    let is_ready = status.phase == VmPhase::Running && passes_readiness_probe(source, spec);
+pub(super) fn conditions(source: &VmSource, seal: &dyn Seal, spec: &Value, vm: &Vm, status: &VmStatus) -> Vec<Value> {
+    let is_ready = status.phase == VmPhase::Running && passes_readiness_probe(source, seal, spec);
     let reason = match status.phase {
         VmPhase::Running if is_ready => "",
         VmPhase::Running => "ReadinessProbeFailed",
@@ -101,6 +111,15 @@ pub(super) fn conditions(source: &VmSource, spec: &Value, vm: &Vm, status: &VmSt
     if let Some(protected) = &source.moves.protected {
         let holds = protected.status == ConditionStatus::True;
         conditions.push(condition(&protected.kind, holds, &protected.reason, &protected.message, protected.since));
+    }
+    let refused = refused_probes(source, seal, spec);
+    if !refused.is_empty() {
+        let message = format!(
+            "{}: not run, because its writer lacked one of the rights {}; change it, or remove it and set it again",
+            refused.join(", "),
+            probe::RIGHTS.map(Right::name).join(", ")
+        );
+        conditions.push(condition("ProbesAllowed", false, "Forbidden", &message, vm.meta.created_at));
     }
     if let Some(unplaced) = &vm.unplaced {
         conditions.push(condition("PodScheduled", false, "Unschedulable", &status.message, unplaced.since));
@@ -155,7 +174,7 @@ fn run(source: &VmSource, seal: &dyn Seal) -> Option<Value> {
     let mut parent = super::vm::without_status(source, seal, true)?;
     let mut template = parent["spec"].remove("template");
     let status = vm_status_on(vm, source.host.as_deref());
-    let conditions = conditions(source, &template["spec"], vm, &status);
+    let conditions = conditions(source, seal, &template["spec"], vm, &status);
     let mut instance = json!({
         "metadata": {
             "name": vm.meta.name, "namespace": vm.meta.project, "uid": uid.as_str(), "generation": 1,

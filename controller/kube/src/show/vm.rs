@@ -42,7 +42,7 @@ pub(super) fn virtual_machine(source: &VmSource, seal: &dyn Seal) -> Option<Valu
             let is_migrating = source.moves.migration_state().is_some_and(MigrationState::is_under_way);
             (
                 printable_status(vm, status.phase, is_migrating),
-                instance::conditions(source, &object["spec"]["template"]["spec"], vm, &status),
+                instance::conditions(source, seal, &object["spec"]["template"]["spec"], vm, &status),
             )
         }
         None => {
@@ -85,7 +85,7 @@ pub(super) fn virtual_machine(source: &VmSource, seal: &dyn Seal) -> Option<Valu
         status["created"] = true.into();
     }
     if ["Running", "Migrating"].contains(&printable)
-        && instance::passes_readiness_probe(source, &object["spec"]["template"]["spec"])
+        && instance::passes_readiness_probe(source, seal, &object["spec"]["template"]["spec"])
     {
         status["ready"] = true.into();
     }

@@ -28,6 +28,7 @@ use serde_json::Value;
 pub(crate) use mobility::{MigrationSource, Moves, NamedMigration, drained_vm};
 pub(crate) use network::{NetworkObjectSource, network_object_of};
 
+use crate::reconcile::later_rules::LaterRules;
 use crate::resource::Resource;
 use crate::show::{definition, pod};
 use crate::status::{Result, Status};
@@ -112,6 +113,8 @@ pub(crate) struct Body {
     /// instance type and the preference that its VM got.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub(crate) copies: Value,
+    #[serde(default, skip_serializing_if = "LaterRules::is_empty")]
+    pub(crate) later_rules: LaterRules,
 }
 
 impl Body {

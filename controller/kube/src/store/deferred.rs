@@ -20,7 +20,7 @@ use crate::source::{Body, Family, Key, network_object_of};
 use crate::status::{Result, Status};
 use crate::translate::catalog::is_namespaced;
 use crate::translate::disks::DiskSource;
-use crate::translate::probe::{LIVENESS, READINESS};
+use crate::translate::probe::{self, LIVENESS, READINESS};
 use crate::translate::service::service;
 use crate::translate::vm::{DISKS, MEDIA, Machine, machine, run_strategy};
 use crate::translate::volume::{self, Content, Download, ImageSource};
@@ -86,7 +86,7 @@ impl Action {
             Self::CreateVm => vec![Right::VmCreate],
             Self::ChangeVm => vec![Right::VmUpdate],
             Self::StartOrStop => vec![Right::VmPower],
-            Self::Probe => vec![Right::VmPort, Right::VmAgent, Right::VmPower],
+            Self::Probe => probe::RIGHTS.into(),
             Self::BootFrom(_) => vec![Right::VolumeUse, Right::VolumeDelete],
             Self::Attach(_) | Self::Copy { .. } | Self::Execute(KubeKind::VolumeSnapshot) => vec![Right::VolumeUse],
             Self::Connect(_) => vec![Right::NetworkUse],

@@ -27,6 +27,7 @@ pub(crate) use mobility::check_migration_right;
 use crate::confinement::Confinement;
 use crate::json::Json as _;
 use crate::patch::apply::Writer;
+use crate::reconcile::later_rules::LaterRules;
 use crate::resource::Resource;
 use crate::show::Found;
 use crate::source::{Body, Family, Key, Source};
@@ -279,13 +280,15 @@ impl Change<'_> {
             Some(previous) => Body::open(draft.seal(), previous)?.token_key,
             None => token::new_key()?,
         };
+        let previous_record = previous.map(AsRef::as_ref);
+        let later_rules = LaterRules::after_write(draft, key.kind, previous_record, native_vm(self), &content);
         Ok(KubeObject {
             kind: key.kind,
             name: key.name.clone(),
             owner_uids: owner_uids(&content),
             author: previous.map_or(self.actor, |previous| &previous.author).clone(),
             progress,
-            body: seal(draft, meta.uid, &Body { object: content, copies, token_key, saved_vm })?,
+            body: seal(draft, meta.uid, &Body { object: content, copies, token_key, saved_vm, later_rules })?,
             meta,
         })
     }

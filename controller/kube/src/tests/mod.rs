@@ -12,6 +12,7 @@ mod guest_clusters;
 mod hardware;
 mod instances;
 mod isolation;
+mod later_rules;
 mod migrations;
 mod mobility_settings;
 mod networks;

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use berth_model::access::Right;
 use http::{HeaderName, HeaderValue, uri::PathAndQuery};
 use serde_json::Value;
 
@@ -13,6 +14,8 @@ use crate::subresource::guest::GuestCheck;
 
 pub(crate) const READINESS: &str = "readinessProbe";
 pub(crate) const LIVENESS: &str = "livenessProbe";
+/// What the writer of a probe needs: it reaches into the guest, and may end its run.
+pub(crate) const RIGHTS: [Right; 3] = [Right::VmPort, Right::VmAgent, Right::VmPower];
 /// The leader keeps the request of every probe in memory.
 const MAX_REQUEST_BYTES: usize = 4096;
 /// A probe takes one of the leader's places for this long.
