@@ -1,5 +1,6 @@
 //! Images: names for files on hosts, which are identified by their digest.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -84,11 +85,29 @@ pub struct Image {
 }
 
 impl Image {
-    /// Label of an image that was imported for a DataVolume or a container disk. It belongs to `meta.project`: others do
-    /// not see it, and cannot guess its name.
+    /// Label of an image, or of its import, that belongs to `meta.project`. The labels of an image never change.
     pub const PRIVATE_LABEL: &str = "berth.dev/private";
-    /// The value of that label if an operator has imported the image, for example as a disk of an imported VM.
+    /// The value of that label for a DataVolume or a container disk. The image is removed when no disk uses it.
+    pub const PRIVATE_BY_LEADER: &str = "true";
+    /// The value for a disk of an imported VM. The image is removed when no disk uses it.
     pub const PRIVATE_BY_OPERATOR: &str = "operator";
+    /// The value for an image that stays until somebody deletes it; since cluster version 4.
+    pub const PRIVATE_KEPT: &str = "project";
+
+    /// The project to which an image or its import belongs; none if it belongs to the cluster.
+    pub fn owner(meta: &Meta) -> Option<&Name> {
+        meta.labels.contains_key(Self::PRIVATE_LABEL).then_some(&meta.project)
+    }
+
+    /// Whether these are the labels of a private image that stays until somebody deletes it.
+    pub fn is_kept(labels: &BTreeMap<String, String>) -> bool {
+        labels.get(Self::PRIVATE_LABEL).is_some_and(|value| value == Self::PRIVATE_KEPT)
+    }
+
+    /// Whether these are the labels of an image that the Kubernetes API has imported.
+    pub fn is_by_leader(labels: &BTreeMap<String, String>) -> bool {
+        labels.get(Self::PRIVATE_LABEL).is_some_and(|value| value == Self::PRIVATE_BY_LEADER)
+    }
 
     /// Whether a disk was made from this image, possibly before a refresh gave it another file.
     pub fn is_origin_of(&self, used: &ImageRef) -> bool {

@@ -31,7 +31,7 @@ pub enum QuotaResource {
     Nics,
     Networks,
     Volumes,
-    /// Disks of VMs and volumes, in bytes.
+    /// Disks of VMs, volumes, snapshots and the images that the project keeps, in bytes.
     Storage,
     /// Secrets in bytes, at least 1 KiB each.
     Secrets,
@@ -164,6 +164,10 @@ impl Usage {
 
     pub fn of_snapshot(stored: Bytes) -> Self {
         Self::from_amounts([(QuotaResource::Storage, stored.0)])
+    }
+
+    pub fn of_image(virtual_size: Bytes) -> Self {
+        Self::from_amounts([(QuotaResource::Storage, virtual_size.0)])
     }
 
     pub fn of_secret(size: Bytes) -> Self {

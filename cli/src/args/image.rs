@@ -51,7 +51,7 @@ pub(crate) struct Create {
     /// File to upload, unless a host has it; `-` is standard input. Repeat the command until a host has it
     #[arg(short, long, value_name = "FILE", conflicts_with_all = ["sha256", "size"])]
     pub(crate) file: Option<PathBuf>,
-    /// Volume to copy through this machine, for all projects to use; vm/NAME is a boot disk
+    /// Volume to copy through this machine; vm/NAME is a boot disk
     #[arg(long, value_name = "NAME", conflicts_with_all = ["size", "checksum", "checksum_file", "secret", "no_upload", "request_id"])]
     pub(crate) from_volume: Option<String>,
     /// Checksum that the source must have before it is unpacked; with --url also the URL of a checksum file
@@ -72,6 +72,9 @@ pub(crate) struct Create {
     /// With --sha256: virtual disk size that a guest sees: 64MiB, 10GiB
     #[arg(long, value_name = "AMOUNT", requires = "sha256")]
     pub(crate) size: Option<Bytes>,
+    /// Give the image to the current project, so that no other sees or uses it
+    #[arg(long = "private", conflicts_with_all = ["sha256", "no_upload"])]
+    pub(crate) is_private: bool,
     /// Label to add; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) labels: Vec<(String, String)>,

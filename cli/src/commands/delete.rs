@@ -170,7 +170,13 @@ async fn request_deletion(session: &mut Session<'_>, object: &Object, entry: &De
         Object::StorageClass(_) => {
             delete!(pool::service_client, delete_storage_class, v1::DeleteStorageClassRequest { write, name })
         }
-        Object::Image(_) => delete!(image::service_client, delete_image, v1::DeleteImageRequest { write, name }),
+        Object::Image(manifest) => {
+            // Its name may stand for an image of the cluster, or of another project.
+            if manifest.spec.is_private && image::get(session, &name).await?.owner() != Some(project.as_str()) {
+                return Err(Failure::failed(format!("project {project} has no image {name}")).code("BE-2002"));
+            }
+            delete!(image::service_client, delete_image, v1::DeleteImageRequest { write, name })
+        }
         Object::Network(_) => {
             delete!(network::service_client, delete_network, v1::DeleteNetworkRequest { write, project, name })
         }

@@ -303,6 +303,7 @@ async fn forms_of_storage_do_what_their_requests_do() {
         "ImportImage" + manifest ImportImageRequest {
             name: "a", urls: urls, checksum: format!("sha256:{}", "ab".repeat(32)), secret: "shop/key", labels: labels(),
         };
+        "ImportImage" + manifest ImportImageRequest { name: "a", registry: "r.example/a", private_project: "shop", keep: true };
         "DeleteImage" DeleteImageRequest { name: "a" };
         "CreateVolume" + manifest CreateVolumeRequest {
             project: "shop", name: "a", spec: volume, storage_class: "fast", labels: labels(),

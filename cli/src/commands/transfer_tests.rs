@@ -159,3 +159,10 @@ async fn export_replaces_a_file_only_if_forced_and_verified() {
     run("snapshot export s FILE --force", &path, export_steps(&[("abcd", "abcd")])).await.unwrap();
     assert_eq!(std::fs::read(&path).unwrap(), b"abcd");
 }
+
+#[tokio::test]
+async fn private_import_is_discarded_by_an_earlier_release() {
+    let steps = vec![job("ImportImage", v1::JobPhase::Running), image("DeleteImage")];
+    let failure = run("image create x --url http://a.example/x --private", Path::new(""), steps).await.unwrap_err();
+    assert!(failure.to_string().contains("to all projects"), "{failure}");
+}

@@ -140,7 +140,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
             "berth image create debian-13 --url https://files.example/debian-13.qcow2",
             "berth image create fedora --registry registry.example/disks/fedora:42",
             "berth image create appliance --file appliance.vmdk.xz",
-            "berth image create web-1.4 --from-volume vm/web-1",
+            "berth image create web-1.4 --from-volume vm/web-1 --private --project shop",
         ],
     ),
     (

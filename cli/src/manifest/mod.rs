@@ -139,6 +139,7 @@ impl Object {
             | Self::VirtualMachine(_)
             | Self::ExternalAddress(_)
             | Self::GuestCluster(_) => true,
+            Self::Image(image) => image.spec.is_private,
             Self::Project(_)
             | Self::Role(_)
             | Self::Account(_)
@@ -146,7 +147,6 @@ impl Object {
             | Self::Preference(_)
             | Self::Pool(_)
             | Self::StorageClass(_)
-            | Self::Image(_)
             | Self::MigrationPolicy(_)
             | Self::AddressPool(_) => false,
         }

@@ -165,12 +165,14 @@ pub(crate) struct ImageSpec {
     pub(crate) registry: Option<String>,
     pub(crate) checksum: Option<String>,
     pub(crate) secret: Option<String>,
+    #[serde(default, rename = "private")]
+    pub(crate) is_private: bool,
 }
 
 impl ImageSpec {
     /// Checks that the fields describe one source.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
-        let Self { sha256, virtual_size, url, mirrors, registry, checksum, secret } = self;
+        let Self { sha256, virtual_size, url, mirrors, registry, checksum, secret, is_private: _ } = self;
         if [url, registry, sha256].into_iter().flatten().count() != 1 {
             Err("it needs exactly one of url, registry and sha256")
         } else if sha256.is_some() != virtual_size.is_some() {

@@ -11,7 +11,10 @@ pub(crate) fn list(images: &[ImageView], style: Style) -> String {
     if images.is_empty() {
         return String::new();
     }
-    let mut table = Table::new(["NAME", "SIZE", "SHA256", "HOSTS", "AGE"]);
+    let mut table = Table::new(["NAME", "SIZE", "SHA256", "HOSTS", "AGE", "PROJECT"]);
+    if images.iter().all(|image| image.owner().is_none()) {
+        table.hide_column(5);
+    }
     for image in images {
         let hosts: Vec<_> = image
             .status
@@ -41,6 +44,7 @@ pub(crate) fn list(images: &[ImageView], style: Style) -> String {
             Cell::plain(text_or_dash(&super::short_digest(&image.spec.sha256))),
             state,
             Cell::plain(format_age(style.now.since(image.metadata.created_at))),
+            Cell::plain(image.owner().unwrap_or("-")),
         ]);
     }
     table.render(style.colour)
@@ -49,18 +53,18 @@ pub(crate) fn list(images: &[ImageView], style: Style) -> String {
 pub(crate) fn show(image: &ImageView, style: Style) -> String {
     let ImageView { metadata, spec, status, .. } = image;
     let import = status.import.as_ref().map(|job| section("Import", &job::details(job, style))).unwrap_or_default();
+    let mut lines = vec![("Name", metadata.name.clone()), ("Uid", metadata.uid.clone())];
+    lines.extend(image.owner().map(|project| ("Project", project.to_owned())));
     if spec.sha256.is_empty() {
-        return fields(&[("Name", metadata.name.clone()), ("Uid", metadata.uid.clone())]) + &import;
+        return fields(&lines) + &import;
     }
-    let mut text = fields(&[
-        ("Name", metadata.name.clone()),
-        ("Uid", metadata.uid.clone()),
+    lines.extend([
         ("Sha256", spec.sha256.clone()),
         ("Size", spec.virtual_size.to_string()),
         ("Created", time_with_age(metadata.created_at, style)),
         ("Revision", metadata.revision.to_string()),
     ]);
-    text.push_str(&import);
+    let mut text = fields(&lines) + &import;
     if status.copies.is_empty() {
         text.push_str("\nNo host has reported this file yet; copy it to the image directory of a host, with its SHA-256 digest as file name\n");
         return text;

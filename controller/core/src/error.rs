@@ -186,7 +186,7 @@ impl From<Rejection> for Error {
                 Self::new(ErrorKind::NotFound, "BE-2050", message).hint(create)
             }
             Rejection::ProjectInUse { .. } => Self::new(ErrorKind::Precondition, "BE-2051", message)
-                .hint("first delete its VMs, volumes and secrets, whose data is then lost; its networks are deleted with it"),
+                .hint("first delete its VMs, volumes, images and secrets, whose data is then lost; its networks are deleted with it"),
             Rejection::QuotaExceeded { ref project, .. } => Self::new(ErrorKind::Exhausted, "BE-2052", message).hint(format!(
                 "delete what is not needed, or have the quota raised; 'berth project show {project}' shows the usage"
             )),

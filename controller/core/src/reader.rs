@@ -4,8 +4,9 @@
 use std::sync::Arc;
 
 use berth_model::access::{Account, Right};
-use berth_model::image::Image;
+use berth_model::network::{AddressPoolSpec, NetworkObjectKind};
 use berth_model::{Actor, Meta, Name, Timestamp};
+use berth_state::network_objects::right_to_change;
 use berth_state::{Cluster, Rejection};
 
 use crate::error::Error;
@@ -48,8 +49,19 @@ impl Reader {
 
     /// Whether the caller may know of the image or import with this metadata.
     pub fn may_see_image(&self, meta: &Meta) -> bool {
-        !meta.labels.contains_key(Image::PRIVATE_LABEL)
-            || self.may_read_history(Right::VolumeRead, &meta.project, meta.created_at)
+        self.view.may_see_image(&self.actor, meta)
+    }
+
+    /// An address pool without the projects that the caller may not know of; none if it is only for those.
+    pub fn visible_address_pool(&self, pool: &AddressPoolSpec) -> Option<AddressPoolSpec> {
+        // Whoever changes a pool sends the whole list back.
+        let knows = |project: &&Name| {
+            self.allows(right_to_change(NetworkObjectKind::AddressPool), None)
+                || [Right::ProjectRead, Right::NetworkRead].into_iter().any(|right| self.allows(right, Some(project)))
+        };
+        let projects: Vec<_> = pool.projects.iter().filter(knows).cloned().collect();
+        // An empty list would say that all projects may use it.
+        (projects.is_empty() == pool.projects.is_empty()).then(|| AddressPoolSpec { projects, ..pool.clone() })
     }
 
     /// The caller's account, if there is one.

@@ -7,6 +7,7 @@ use berth_control::events::{self, Event};
 use berth_control::{Error, ErrorKind, admit, status};
 use berth_model::access::Right;
 use berth_model::host::Host;
+use berth_model::image::Image;
 use berth_model::network::NetworkObjectKind;
 use berth_model::vm::Vm;
 use berth_model::{Name, Revision};
@@ -304,6 +305,8 @@ impl HistoryService for Service {
         }
         let view = if kind.is_in_project() {
             reader.authorise_in_project(Right::HistoryRead, &names.project)
+        } else if kind == ObjectKind::Image {
+            reader.authorise_any_role()
         } else {
             reader.authorise_cluster_wide(Right::HistoryRead)
         };
@@ -319,6 +322,14 @@ impl HistoryService for Service {
             Ok((then, around))
         })
         .await?;
+        // An image may belong to a project, which is known only now.
+        let is_own_image = then.as_ref().is_some_and(|then| {
+            matches!(&then.object, StoredObject::Image(image) if Image::owner(&image.meta)
+                .is_some_and(|owner| reader.may_read_history(Right::HistoryRead, owner, then.created_at())))
+        });
+        if kind == ObjectKind::Image && !is_own_image {
+            reader.authorise_cluster_wide(Right::HistoryRead).map_err(error::status)?;
+        }
         let is_visible = |then: &PastObject| {
             !kind.is_in_project() || reader.may_read_history(Right::HistoryRead, &project, then.created_at())
         };

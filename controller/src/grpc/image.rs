@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use berth_control::admit::{CreateImage, ImportImage};
+use berth_control::reader::Reader;
 use berth_control::storage::{UploadStage, upload_stage};
 use berth_control::{Answer, Consistency, ErrorKind};
-use berth_model::Name;
-use berth_model::access::Right;
 use berth_model::host::Host;
 use berth_proto::convert::image_to_wire;
 use berth_proto::status::to_status;
@@ -39,6 +38,10 @@ impl Service {
             }
         }
     }
+}
+
+fn is_visible(reader: &Reader, view: &Cluster, name: &str) -> bool {
+    view.image_meta(name).is_some_and(|meta| reader.may_see_image(meta))
 }
 
 /// The image with this name, or its import if that has not created it.
@@ -96,6 +99,7 @@ impl ImageService for Service {
             secret,
             refresh,
             private_project,
+            keep,
         } = request;
         let request = ImportImage {
             name,
@@ -107,6 +111,7 @@ impl ImageService for Service {
             secret,
             is_refresh: refresh,
             private_project,
+            is_kept: keep,
         };
         let done = self.0.cluster_handle.import_image(&caller, &request).await.map_err(error::status)?;
         Ok(job::answer(&done, id))
@@ -118,9 +123,8 @@ impl ImageService for Service {
     ) -> Result<Response<v1::UploadImageResponse>, Status> {
         let reader = self.0.cluster_handle.reader(caller::actor(&request)?, Consistency::Linearizable).await;
         let reader = reader.map_err(error::status)?;
-        reader.authorise_cluster_wide(Right::ImageUpdate).map_err(error::status)?;
         let v1::UploadImageRequest { job, offset, data } = request.into_inner();
-        let (view, job) = reader.find_job("", &job).map_err(error::status)?;
+        let (view, job) = reader.find_upload(&job).map_err(error::status)?;
         let stage = upload_stage(view, job)
             .ok_or_else(|| error::malformed(&berth_proto::ConvertError::new("job", "is not an upload")))?;
         let received_bytes = match stage {
@@ -147,12 +151,15 @@ impl ImageService for Service {
     async fn get_image(&self, request: Request<v1::GetImageRequest>) -> Result<Response<v1::ImageAnswer>, Status> {
         let (reader, request) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_any_role().map_err(error::status)?;
-        let mut image = to_wire(view, &request.name).ok_or_else(|| {
-            let excerpt: String = request.name.chars().take(80).collect();
-            let missing =
-                berth_control::Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no image {excerpt:?}"));
-            error::status(missing.hint("'berth image list' shows all images"))
-        })?;
+        let mut image = is_visible(&reader, view, &request.name)
+            .then(|| to_wire(view, &request.name))
+            .flatten()
+            .ok_or_else(|| {
+                let excerpt: String = request.name.chars().take(80).collect();
+                let missing =
+                    berth_control::Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no image {excerpt:?}"));
+                error::status(missing.hint("'berth image list' shows all images"))
+            })?;
         if let Some(job) = view.import_of_image(&request.name) {
             image.import_job = Some(job::with_progress(&self.0, view, job).await);
         }
@@ -167,13 +174,8 @@ impl ImageService for Service {
         let (reader, request) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_any_role().map_err(error::status)?;
         let unfinished = view.imported_image_names().filter(|_| request.include_unfinished);
-        let is_visible = |name: &Name| {
-            let meta = view.images.get(name).map(|image| &image.meta);
-            meta.or_else(|| view.import_of_image(name.as_str()).map(|job| &job.meta))
-                .is_some_and(|meta| reader.may_see_image(meta))
-        };
         let names = view.images.keys().chain(unfinished).filter(|name| name.as_str() > request.page_token.as_str());
-        let names: BTreeSet<_> = names.filter(|name| is_visible(name)).collect();
+        let names: BTreeSet<_> = names.filter(|name| is_visible(&reader, view, name.as_str())).collect();
         let (names, next_page_token) = page::take(names.into_iter(), request.page_size, ToString::to_string);
         let images = names.into_iter().filter_map(|name| to_wire(view, name.as_str())).collect();
         Ok(Response::new(v1::ListImagesResponse { images, next_page_token, revision: view.revision.0 }))

@@ -1,5 +1,6 @@
 //! API service for policies, load balancers, further addresses and address pools.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use berth_control::Answer;
@@ -138,7 +139,14 @@ fn answer(
     Response::new(v1::NetworkObjectAnswer { object, revision: done.revision.0, request_id })
 }
 
-/// Everybody who has a role may see the pools, from which they choose.
+/// An object as the caller may see it; none if that is not at all.
+fn visible<'a>(reader: &Reader, object: &'a NetworkObject) -> Option<Cow<'a, NetworkObject>> {
+    let NetworkObjectSpec::AddressPool(pool) = &object.spec else { return Some(Cow::Borrowed(object)) };
+    let spec = NetworkObjectSpec::AddressPool(reader.visible_address_pool(pool)?);
+    Some(Cow::Owned(NetworkObject { spec, ..object.clone() }))
+}
+
+/// Everybody who has a role may see the pools from which they choose.
 fn authorise<'a>(
     reader: &'a Reader,
     kind: NetworkObjectKind,
@@ -162,14 +170,15 @@ impl NetworkObjectService for Service {
         let project: Option<Name> = project.map(admit::parse_project).transpose().map_err(error::status)?;
         let (view, projects) = reader.authorise_list(Right::NetworkRead, project.as_ref()).map_err(error::status)?;
         let after = parse_page_token(&request.page_token)?;
-        let mut found = view.network_objects_of(kind, project.as_ref()).filter(|object| {
+        let found = view.network_objects_of(kind, project.as_ref()).filter(|object| {
             after.as_ref().is_none_or(|(project, name)| (&object.meta.project, &object.meta.name) > (project, name))
                 && (!kind.is_in_project() || projects.contains(&object.meta.project))
         });
+        let mut found = found.filter_map(|object| visible(&reader, object));
         let page: Vec<_> = found.by_ref().take(PAGE_SIZE).collect();
         let last = page.last().filter(|_| found.next().is_some());
         let next_page_token = last.map(|last| format!("{}/{}", last.meta.project, last.meta.name)).unwrap_or_default();
-        let objects = page.into_iter().map(|object| with_serving(view, object)).collect();
+        let objects = page.iter().map(|object| with_serving(view, object)).collect();
         Ok(Response::new(v1::ListNetworkObjectsResponse { objects, next_page_token, revision: view.revision.0 }))
     }
 
@@ -181,8 +190,10 @@ impl NetworkObjectService for Service {
         let kind = network_object_kind_from_wire(request.kind).map_err(invalid)?;
         let view = authorise(&reader, kind, &request.project).map_err(error::status)?;
         let target = Target::named(&request.project, &request.name);
-        let object =
-            Some(with_endpoints(view, admit::find_network_object(view, kind, &target).map_err(error::status)?));
+        let object = admit::find_network_object(view, kind, &target).map_err(error::status)?;
+        let hidden = || error::status(admit::missing_network_object(kind, &object.meta.project, &object.meta.name));
+        let object = visible(&reader, object).ok_or_else(hidden)?;
+        let object = Some(with_endpoints(view, &object));
         Ok(Response::new(v1::NetworkObjectAnswer { object, revision: view.revision.0, request_id: String::new() }))
     }
 

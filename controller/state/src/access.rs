@@ -140,7 +140,7 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         Body::Failover(command) => command.required_rights()?,
         Body::GuestCluster(command) => command.required_rights()?,
         Body::Update(command) => command.required_rights()?,
-        Body::Storage(command) => command.required_rights(cluster)?,
+        Body::Storage(command) => command.required_rights(cluster, actor)?,
         Body::Kube(command) => command.required_rights(cluster)?,
         Body::Network(command) => command.required_rights(cluster)?,
         Body::Migration(command) => command.required_rights(cluster)?,
@@ -186,7 +186,8 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         Body::CreateSecret { project, .. }
         | Body::UpdateSecret { project, .. }
         | Body::DeleteSecret { project, .. } => in_project(Right::SecretUpdate, Some(project)),
-        Body::CreateImage { .. } | Body::DeleteImage { .. } => everywhere(Right::ImageUpdate),
+        Body::CreateImage { .. } => everywhere(Right::ImageUpdate),
+        Body::DeleteImage { name } => vec![cluster.right_to_change_named_image(actor, Right::VolumeDelete, name)],
         Body::CreateInstanceType { .. }
         | Body::DeleteInstanceType { .. }
         | Body::CreatePreference { .. }

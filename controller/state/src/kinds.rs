@@ -65,6 +65,7 @@ generate::object_kinds! {
         all: cluster.images.values(),
         find: cluster.images.get(name),
         insert: cluster.images.insert(object.meta.name.clone(), object),
+        usage: Image::is_kept(&object.meta.labels).then(|| Usage::of_image(object.spec.virtual_size)),
     }
     InstanceType = InstanceType {
         name: "instancetype", in_project: false, digest: 4, record: 0x0205, layout: layout::catalog::InstanceType,

@@ -1,6 +1,7 @@
 //! Images.
 
 use berth_model::Bytes;
+use berth_model::image::Image;
 use berth_proto::v1;
 use serde::Serialize;
 
@@ -23,6 +24,16 @@ pub struct ImageSpecView {
     pub sha256: String,
     #[serde(serialize_with = "serialize_bytes")]
     pub virtual_size: Bytes,
+    /// Whether it belongs to `metadata.project`, and not to the cluster.
+    #[serde(rename = "private", skip_serializing_if = "std::ops::Not::not")]
+    pub is_private: bool,
+}
+
+impl ImageView {
+    /// The project to which it belongs; none if it belongs to the cluster.
+    pub fn owner(&self) -> Option<&str> {
+        self.spec.is_private.then_some(self.metadata.project.as_str())
+    }
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -53,11 +64,13 @@ impl From<v1::Image> for ImageView {
                 None => Some("the controller did not report the result of the check".into()),
             },
         });
+        let metadata = MetaView::from(meta);
+        let is_private = metadata.labels.contains_key(Image::PRIVATE_LABEL);
         Self {
             api_version: API_VERSION,
             kind: "Image",
-            metadata: meta.into(),
-            spec: ImageSpecView { sha256, virtual_size: Bytes(virtual_size_bytes) },
+            metadata,
+            spec: ImageSpecView { sha256, virtual_size: Bytes(virtual_size_bytes), is_private },
             status: ImageStatusView { copies: copies.collect(), import: import_job.map(|job| Box::new(job.into())) },
         }
     }

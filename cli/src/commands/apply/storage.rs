@@ -1,6 +1,7 @@
 //! Creates and updates pools, storage classes and images. It waits for them, because later objects need them.
 
 use berth_model::Bytes;
+use berth_model::image::Image;
 use berth_model::storage::Checksum;
 use berth_model::storage::RbdPool;
 use berth_proto::v1;
@@ -143,15 +144,27 @@ pub(super) async fn apply_image(
     let name = name.to_string();
     let invalid = |reason: &str| Failure::failed(format!("Image {name}: {reason}")).code("BE-1007");
     manifest.spec.check().map_err(invalid)?;
-    let ImageSpec { sha256, virtual_size, url, mirrors, registry, checksum, secret } = manifest.spec;
+    let ImageSpec { sha256, virtual_size, url, mirrors, registry, checksum, secret, is_private } = manifest.spec;
     let checksum =
         checksum.map(|text| text.parse::<Checksum>()).transpose().map_err(|error| invalid(&error.to_string()))?;
     let current = none_if_not_found(image::get(session, &name).await)?.filter(|image| !image.spec.sha256.is_empty());
+    let owner = is_private.then(|| session.global.project.clone());
+    // Release 0.3 exported a private image with its label only.
+    let is_labelled = !is_private && labels.contains_key(Image::PRIVATE_LABEL);
+    if let Some(other) = current.as_ref().filter(|image| image.owner() != owner.as_deref() && !is_labelled) {
+        let holder = other.owner().map_or_else(|| "the cluster".to_owned(), |project| format!("project {project}"));
+        return Err(Failure::failed(format!("Image {name}: an image of {holder} has this name"))
+            .code("BE-2001")
+            .hint("choose another name, or correct spec.private and metadata.project"));
+    }
     let (write, kind) = plain_write(None, format!("berth image show {name}"));
     if let Some((sha256, size @ ByteAmount(Bytes(virtual_size_bytes)))) = sha256.zip(virtual_size) {
         if let Some(current) = current {
             let desired = json!({ "sha256": sha256, "virtualSize": size });
             return unchanged_or_error("Image", &name, &differences("spec", &desired, &to_json(&current.spec)?));
+        }
+        if is_private {
+            return Err(invalid("a private image needs url or registry, because a digest proves no right to a file"));
         }
         let spec = Some(v1::ImageSpec { sha256, virtual_size_bytes });
         let request = v1::CreateImageRequest { write, name, labels, annotations, spec };
@@ -182,19 +195,24 @@ pub(super) async fn apply_image(
     }
     let request = v1::ImportImageRequest {
         write,
-        name,
+        name: name.clone(),
         labels,
         urls: url.into_iter().chain(mirrors).collect(),
         registry: registry.unwrap_or_default(),
         upload_size_bytes: 0,
         refresh: false,
-        private_project: String::new(),
+        private_project: owner.unwrap_or_default(),
+        keep: is_private,
         checksum: checksum.map(|checksum| checksum.to_string()).unwrap_or_default(),
         secret: secret.map(|secret| qualified_secret(&session.global.project, secret)).unwrap_or_default(),
     };
     if let Some(answer) = change!(session, options, &kind, image::service_client, import_image as ImportImage, request)?
     {
-        job::wait::finish(session, job::from_answer(answer)?, JobWaitArgs::default()).await?;
+        let job = job::from_answer(answer)?;
+        if is_private {
+            image::private::check_import(session, &name, &job, Image::PRIVATE_KEPT).await?;
+        }
+        job::wait::finish(session, job, JobWaitArgs::default()).await?;
     }
     Ok(Change::Created)
 }

@@ -9,14 +9,14 @@ use std::time::Duration;
 use berth_interchange::checksums;
 use berth_interchange::package::DiskData;
 use berth_model::Name;
-use berth_model::image::ImageSpec;
+use berth_model::image::{Image, ImageSpec};
 use berth_model::storage::Checksum;
 use berth_proto::v1;
 use berth_view::{ImageView, JobView};
 use tokio::time::{Instant, sleep};
 
 use super::file::ImageFile;
-use super::{get, service_client, upload};
+use super::{get, private, service_client, upload};
 use crate::args::common::JobWaitArgs;
 use crate::args::image::Create;
 use crate::commands::disk_files::{file_failure, interruptible, scratch_dir};
@@ -120,6 +120,15 @@ async fn create_from_file(session: &mut Session<'_>, create: &Create, file: &Ima
     }
     if let Ok(spec) = file.spec() {
         match none_if_rejected(get(session, &create.name).await)? {
+            // A digest proves no right to a file, so a private image is never only registered.
+            image if create.is_private => {
+                let project = Some(session.global.project.as_str());
+                let same =
+                    image.filter(|image| image.owner() == project && image.spec.sha256 == spec.sha256.to_string());
+                if same.is_some() && find_file(session, create, spec, same.as_ref()).await? == FileOnHosts::Missing {
+                    return Box::pin(supply_file(session, create, file, spec)).await;
+                }
+            }
             Some(image) if image.spec.sha256 == spec.sha256.to_string() => {
                 match find_file(session, create, spec, Some(&image)).await? {
                     FileOnHosts::Missing => return Box::pin(supply_file(session, create, file, spec)).await,
@@ -135,7 +144,11 @@ async fn create_from_file(session: &mut Session<'_>, create: &Create, file: &Ima
             Some(_) => {}
             None => match find_file(session, create, spec, None).await? {
                 FileOnHosts::Missing => {}
-                FileOnHosts::Present => return register(session, create, spec).await,
+                FileOnHosts::Present => match register(session, create, spec).await {
+                    // The hosts may have the file for a private image.
+                    Err(failure) if failure.status() == ExitStatus::Denied => {}
+                    registered => return registered,
+                },
                 FileOnHosts::NoHostAlive => {
                     warn_of_no_host(session);
                     return register(session, create, spec).await;
@@ -146,7 +159,9 @@ async fn create_from_file(session: &mut Session<'_>, create: &Create, file: &Ima
     let job = match (start_import(session, create, &create.name, Some(file)).await, file.spec()) {
         (Ok(job), _) => job,
         (Err(failure), Ok(spec))
-            if failure.status() == ExitStatus::Failed && failure.code_text() != Some("BE-2001") =>
+            if !create.is_private
+                && failure.status() == ExitStatus::Failed
+                && failure.code_text() != Some("BE-2001") =>
         {
             register(session, create, spec).await?;
             session
@@ -201,7 +216,7 @@ async fn supply_file(
     file: &ImageFile,
     spec: ImageSpec,
 ) -> Result<(), Failure> {
-    let name = format!("upload-{:.32}", spec.sha256.to_string());
+    let name = format!("{}-{:.32}", if create.is_private { "file" } else { "upload" }, spec.sha256.to_string());
     // An interrupted command may have left a finished one, whose file is gone.
     if none_if_not_found(get(session, &name).await)?.is_some_and(|image| !image.spec.sha256.is_empty()) {
         delete(session, &name).await?;
@@ -257,6 +272,8 @@ async fn start_import(
         Some(file) => format!("sha256:{}", file.sha256),
         None => create.checksum.as_ref().map(ToString::to_string).unwrap_or_default(),
     };
+    // The second name for the file of an image must not count against the quota.
+    let keep = create.is_private && name == create.name;
     let request = v1::ImportImageRequest {
         write,
         name: name.to_owned(),
@@ -271,9 +288,14 @@ async fn start_import(
             .unwrap_or_default(),
         labels: create.labels.iter().cloned().collect(),
         refresh: false,
-        private_project: String::new(),
+        private_project: if create.is_private { session.global.project.clone() } else { String::new() },
+        keep,
     };
-    job::from_answer(send!(session, &kind, service_client, import_image, request)?)
+    let job = job::from_answer(send!(session, &kind, service_client, import_image, request)?)?;
+    if keep {
+        private::check_import(session, name, &job, Image::PRIVATE_KEPT).await?;
+    }
+    Ok(job)
 }
 
 async fn finish_import(session: &mut Session<'_>, create: &Create, job: JobView) -> Result<(), Failure> {

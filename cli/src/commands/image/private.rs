@@ -1,8 +1,8 @@
-//! The images below the disks of imported VMs. They have a project's data, so no other project may find them.
+//! Images that belong to a project, such as those below the disks of imported VMs.
 
 use berth_model::image::{Image, Sha256Digest};
 use berth_proto::v1;
-use berth_view::ImageView;
+use berth_view::{ImageView, JobView};
 use sha2::{Digest as _, Sha256};
 
 use super::file::ImageFile;
@@ -29,18 +29,30 @@ pub(in crate::commands) async fn ensure(session: &mut Session<'_>, file: &ImageF
         ..Default::default()
     };
     let job = job::from_answer(send!(session, &kind, service_client, import_image, request)?)?;
-    if !job.metadata.labels.contains_key(Image::PRIVATE_LABEL) {
-        create::delete(session, &name).await?;
-        return Err(
-            Failure::failed("the controller would show the disks to all projects").hint("upgrade the controllers")
-        );
-    }
+    check_import(session, &name, &job, Image::PRIVATE_BY_OPERATOR).await?;
     Box::pin(upload::run(session, &job, file)).await?;
     job::wait::finish(session, job, JobWaitArgs::default()).await?;
     get(session, &name).await
 }
 
-/// The same for a repeated command. Hosts show the digests of their files, so it also depends on some of the data.
+/// Discards an import that lacks this value of the label, because an earlier release has ignored fields of the request.
+pub(in crate::commands) async fn check_import(
+    session: &mut Session<'_>,
+    name: &str,
+    job: &JobView,
+    value: &str,
+) -> Result<(), Failure> {
+    let problem = match job.metadata.labels.get(Image::PRIVATE_LABEL) {
+        Some(actual) if actual == value => return Ok(()),
+        Some(_) => "the controller would not keep the image",
+        None => "the controller would show the disks to all projects",
+    };
+    create::delete(session, name).await?;
+    Err(Failure::failed(problem).hint("upgrade the controllers"))
+}
+
+/// The same for a repeated command. Release 0.3 lets everybody use an image who knows its name, and hosts show the digests
+/// of their files, so it also depends on some of the data.
 fn name_of(file: &ImageFile, project: &str) -> Result<String, Failure> {
     let mut hash = Sha256::new().chain_update(file.sha256.0).chain_update(project);
     for quarter in 0..4 {

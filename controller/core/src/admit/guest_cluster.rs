@@ -161,7 +161,8 @@ pub(crate) fn scale(view: &Cluster, target: &Target, pool: &str, count: u32) -> 
 
 pub(crate) fn upgrade(view: &Cluster, target: &Target, image: &str) -> Result<Vec<Body>, Error> {
     let cluster = find_guest_cluster(view, target)?;
-    let spec = GuestClusterSpec { image: spec::find_image(view, image)?.name, ..cluster.spec.clone() };
+    let spec =
+        GuestClusterSpec { image: spec::find_image(view, &cluster.meta.project, image)?.name, ..cluster.spec.clone() };
     Ok(vec![update_command(cluster, target, cluster.meta.labels.clone(), spec)])
 }
 
@@ -208,7 +209,7 @@ fn build_spec(
     let current_files = current.map_or(&[][..], |current| &current.addons.files);
     let (files, secrets) = addon_files(view, meta, request, current_files, around)?;
     let spec = GuestClusterSpec {
-        image: spec::find_image(view, &request.image)?.name,
+        image: spec::find_image(view, &meta.project, &request.image)?.name,
         control_plane: node_pool(view, "control_plane", &request.control_plane, true, current)?,
         workers,
         networking,

@@ -28,8 +28,10 @@ pub struct ImportImage {
     pub secret: String,
     /// Whether an existing image is downloaded again from its source.
     pub is_refresh: bool,
-    /// The only project that sees the image; empty: all do.
+    /// The project to which the image belongs; empty: the cluster.
     pub private_project: String,
+    /// Whether a private image stays when no disk uses it.
+    pub is_kept: bool,
 }
 
 const MAX_URLS: usize = 16;
@@ -38,8 +40,18 @@ const MAX_URL_BYTES: usize = 8192;
 const MAX_REFERENCE_BYTES: usize = 512;
 
 pub fn import_image(view: &Cluster, request: &ImportImage, random: u128) -> Result<Body, Error> {
-    let ImportImage { name, labels, urls, registry, upload_size, checksum, secret, is_refresh, private_project } =
-        request;
+    let ImportImage {
+        name,
+        labels,
+        urls,
+        registry,
+        upload_size,
+        checksum,
+        secret,
+        is_refresh,
+        private_project,
+        is_kept,
+    } = request;
     let name = parse_image_name(name)?;
     check_labels("labels", labels, 63)?;
     let invalid = |message: String| Error::invalid("BE-1061", message);
@@ -89,21 +101,49 @@ pub fn import_image(view: &Cluster, request: &ImportImage, random: u128) -> Resu
         if !view.projects.contains_key(&image.project) {
             return Err(Rejection::NotFound { kind: "project".into(), name: image.project.to_string() }.into());
         }
-        image.labels.insert(Image::PRIVATE_LABEL.into(), Image::PRIVATE_BY_OPERATOR.into());
+        if *is_kept {
+            check_project_images(view, "ImportImage for a project")?;
+        }
+        let value = if *is_kept { Image::PRIVATE_KEPT } else { Image::PRIVATE_BY_OPERATOR };
+        image.labels.insert(Image::PRIVATE_LABEL.into(), value.into());
+    } else if *is_kept {
+        return Err(invalid("keep is only valid with private_project".into()));
+    } else {
+        check_is_not_kept(labels)?;
     }
     let request = ImageImport { source, checksum, secret: parse_secret(view, secret)? };
     check_checksum_file(&request)?;
     Ok(StorageCommand::ImportImage { image, request, is_refresh: false }.into())
 }
 
+pub(super) fn check_project_images(view: &Cluster, command: &str) -> Result<(), Rejection> {
+    if view.has_project_images() {
+        return Ok(());
+    }
+    Err(Rejection::NeedsClusterVersion {
+        command: command.into(),
+        required_version: Cluster::PROJECT_IMAGES_VERSION,
+        current_version: view.info.map_or(0, |info| info.version),
+    })
+}
+
+/// The label counts the image against a quota, so a request for an image of the cluster must not have it.
+pub(super) fn check_is_not_kept(labels: &BTreeMap<String, String>) -> Result<(), Error> {
+    if Image::is_kept(labels) {
+        return Err(Error::invalid("BE-1061", format!("the label {} is set by the cluster", Image::PRIVATE_LABEL))
+            .hint("for an image of a project, import it with --private or spec.private"));
+    }
+    Ok(())
+}
+
 fn refresh(view: &Cluster, mut image: NewObject, checksum: Option<Checksum>) -> Result<Body, Error> {
     let name = image.name.as_str();
     let existing =
         view.images.get(name).ok_or_else(|| Rejection::NotFound { kind: "image".into(), name: name.into() })?;
-    if existing.meta.labels.contains_key(Image::PRIVATE_LABEL) {
+    if Image::owner(&existing.meta).is_some() && !Image::is_kept(&existing.meta.labels) {
         return Err(Error::invalid(
             "BE-1061",
-            format!("image {name} is private to a project, and cannot be refreshed"),
+            format!("image {name} was imported for a disk, and cannot be refreshed"),
         ));
     }
     let mut request = match view.import_of_image(name).map(|job| &job.action) {
@@ -117,6 +157,7 @@ fn refresh(view: &Cluster, mut image: NewObject, checksum: Option<Checksum>) -> 
     };
     request.checksum = checksum.or(request.checksum);
     check_checksum_file(&request)?;
+    image.project = existing.meta.project.clone();
     image.labels.clone_from(&existing.meta.labels);
     Ok(StorageCommand::ImportImage { image, request, is_refresh: true }.into())
 }

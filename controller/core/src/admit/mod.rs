@@ -17,6 +17,7 @@ mod guest_cluster_request;
 mod guest_networking;
 mod hardware;
 mod host;
+mod image_rights;
 mod import;
 mod machine;
 mod migration;
@@ -66,6 +67,7 @@ pub use find::{Target, find_secret, find_snapshot, find_snapshot_disk, find_vm, 
 pub use guest_cluster::find_guest_cluster;
 pub use guest_cluster_request::{GuestClusterRequest, NodePoolRequest};
 pub use host::{HostTarget, UpdateHost, confirm_dead, find_host, remove_host, update_host};
+pub(crate) use image_rights::{authorise_digest, authorise_image_change, authorise_import, delete_image};
 pub use import::{ImportImage, import_image};
 pub use migration::{
     MigrateVm, MigrationPolicyRequest, cancel_migration, create_migration_policy, delete_migration_policy,
@@ -79,7 +81,7 @@ pub use network::{
 };
 pub use network_object::{
     AllowAddress, NetworkObjectRequest, allow_address, check_balancer, check_policy, create_network_object,
-    delete_network_object, find_network_object, update_network_object,
+    delete_network_object, find_network_object, missing_network_object, update_network_object,
 };
 pub use orphan::{OrphanTarget, resolve_orphan_target};
 pub use pool::{
@@ -136,6 +138,7 @@ pub struct CreateImage {
 pub fn create_image(view: &Cluster, request: &CreateImage, random: u128) -> Result<Body, Error> {
     let name = parse_image_name(&request.name)?;
     check_labels("labels", &request.labels, 63)?;
+    import::check_is_not_kept(&request.labels)?;
     let sha256: Sha256Digest = request
         .sha256
         .parse()

@@ -57,16 +57,19 @@ fn parse_key(kind: NetworkObjectKind, target: &Target) -> Result<(Name, Name), E
 }
 
 /// Finds an object by name and checks the UID that the client expects.
+pub fn missing_network_object(kind: NetworkObjectKind, project: &Name, name: &Name) -> Error {
+    let place = if kind.is_in_project() { format!(" in project {project:?}") } else { String::new() };
+    Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no {} {name:?}{place}", kind.name()))
+}
+
 pub fn find_network_object<'a>(
     view: &'a Cluster,
     kind: NetworkObjectKind,
     target: &Target,
 ) -> Result<&'a Arc<NetworkObject>, Error> {
     let (project, name) = parse_key(kind, target)?;
-    let object = view.network_object(kind, &project, &name).ok_or_else(|| {
-        let place = if kind.is_in_project() { format!(" in project {project:?}") } else { String::new() };
-        Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no {} {name:?}{place}", kind.name()))
-    })?;
+    let object =
+        view.network_object(kind, &project, &name).ok_or_else(|| missing_network_object(kind, &project, &name))?;
     target.check_uid(kind.name(), &object.meta)?;
     Ok(object)
 }

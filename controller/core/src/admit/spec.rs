@@ -1,12 +1,12 @@
 //! Validates the parts of a VM's spec and fills in defaults. Errors name the field.
 
-use berth_model::image::ImageRef;
+use berth_model::image::{Image, ImageRef};
 use berth_model::instancetype::PreferenceSpec;
 use berth_model::vm::{
     DeviceDemand, Guest, GuestSystem, NumaPolicy, Performance, SeedFormat, SmtPolicy, Tuning, VmSpec,
     budget::MachineLimitExceeded,
 };
-use berth_model::{Bytes, Millis, Name, PageSize};
+use berth_model::{Bytes, Meta, Millis, Name, PageSize};
 use berth_state::Cluster;
 
 use super::fields::truncated;
@@ -155,11 +155,12 @@ pub(super) fn merge_tuning(
 /// Merges the guest settings of the VM and the preference, with these images as CDs.
 pub(super) fn merge_guest_settings(
     view: &Cluster,
+    project: &Name,
     preference: Option<&(Name, PreferenceSpec)>,
     overrides: &PreferenceSpec,
     media: &[String],
 ) -> Result<Guest, Error> {
-    let drives = resolve_drives(view, media)?;
+    let drives = resolve_drives(view, project, media)?;
     let preferred = preference.map(|(_, spec)| spec.guest).unwrap_or_default();
     let guest = overrides.guest.or(preferred).resolve(Vec::new()).with_drives(drives);
     let refuse = |reason: &str, hint: &str| Err(Error::invalid("BE-1045", reason).hint(hint));
@@ -178,7 +179,7 @@ pub(super) fn merge_guest_settings(
 }
 
 /// The CD in each drive. An empty name is a drive without one.
-pub(super) fn resolve_drives(view: &Cluster, media: &[String]) -> Result<Vec<Option<ImageRef>>, Error> {
+pub(super) fn resolve_drives(view: &Cluster, project: &Name, media: &[String]) -> Result<Vec<Option<ImageRef>>, Error> {
     let (count, max) = (media.len(), Guest::MAX_MEDIA);
     if count > max {
         return Err(Error::invalid(
@@ -187,7 +188,7 @@ pub(super) fn resolve_drives(view: &Cluster, media: &[String]) -> Result<Vec<Opt
         )
         .hint("combine several CDs in one image"));
     }
-    media.iter().map(|name| (!name.is_empty()).then(|| find_image(view, name)).transpose()).collect()
+    media.iter().map(|name| (!name.is_empty()).then(|| find_image(view, project, name)).transpose()).collect()
 }
 
 /// The first setting that only a pinned VM can have.
@@ -301,13 +302,15 @@ pub(super) fn check_whole_pages(spec: &VmSpec) -> Result<(), Error> {
         .hint(format!("use a multiple of {page}")))
 }
 
-pub(super) fn find_image(view: &Cluster, requested: &str) -> Result<ImageRef, Error> {
+/// Every image that a request names is found here (invariant: Private images stay in their project).
+pub(super) fn find_image(view: &Cluster, project: &Name, requested: &str) -> Result<ImageRef, Error> {
     if requested.is_empty() {
         return Err(Error::invalid("BE-1012", "image is missing").hint("'berth image list' shows the existing ones"));
     }
-    let found = view.images.get(requested).ok_or_else(|| {
+    let found = view.images.get(requested).filter(|image| view.may_use_image(project, image)).ok_or_else(|| {
         let shown = truncated(requested);
-        if let Some(import) = view.import_of_image(requested) {
+        let is_usable = |meta: &Meta| Image::owner(meta).is_none_or(|owner| owner == project);
+        if let Some(import) = view.import_of_image(requested).filter(|job| is_usable(&job.meta)) {
             let state = if import.is_running() { "has not ended yet" } else { "has failed" };
             return Error::invalid("BE-1005", format!("the import of image {shown:?} {state}"))
                 .hint(format!("see 'berth image show {shown}'"));

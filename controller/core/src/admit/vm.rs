@@ -68,7 +68,7 @@ fn resolve_boot_disk(view: &Cluster, request: &CreateVm) -> Result<(BootDisk, Op
             })?;
             return Ok((boot, None, Bytes(size)));
         }
-        let image = spec::find_image(view, &request.image)?;
+        let image = spec::find_image(view, &parse_project(&request.project)?, &request.image)?;
         let size = image.virtual_size;
         return Ok((boot, Some(image), size));
     }
@@ -96,7 +96,7 @@ pub(crate) fn preview_spec(view: &Cluster, request: &CreateVm) -> Result<(Name, 
     let image = if request.image.is_empty() {
         crate::capacity::placeholder_image()
     } else {
-        spec::find_image(view, &request.image)?
+        spec::find_image(view, &project, &request.image)?
     };
     let disks = resolve_disks(view, &project, &request.disks)?;
     let spec = VmSpec { disks, ..build_spec(view, request, Some(image))? };
@@ -137,7 +137,13 @@ fn build_spec(view: &Cluster, request: &CreateVm, image: Option<ImageRef>) -> Re
             has_blank_disk,
             has_file_disks: !request.file_disks.is_empty(),
             hardware: request.hardware.clone().unwrap_or_default(),
-            ..spec::merge_guest_settings(view, preference.as_ref(), &request.tuning, &request.media)?
+            ..spec::merge_guest_settings(
+                view,
+                &parse_project(&request.project)?,
+                preference.as_ref(),
+                &request.tuning,
+                &request.media,
+            )?
         },
         preference: preference.map(|(name, _)| name),
         devices: request.devices.clone(),
@@ -293,7 +299,7 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
     if ["performance", "preference", "tuning"].iter().any(|field| requested_fields.contains(field)) {
         update_tuning(view, &requested_fields, new_values, &mut spec)?;
     }
-    update_guest(view, &requested_fields, new_values, &mut spec)?;
+    update_guest(view, &vm.meta.project, &requested_fields, new_values, &mut spec)?;
     if requested_fields.contains("devices") {
         spec.devices.clone_from(&new_values.devices);
     }
@@ -314,7 +320,7 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
         // Naming its own image again changes nothing, also after a refresh.
         let named = view.images.get(new_values.image.as_str());
         if !named.zip(current.boot_image()).is_some_and(|(image, used)| image.is_origin_of(used)) {
-            spec.image = spec::find_image(view, &new_values.image)?;
+            spec.image = spec::find_image(view, &vm.meta.project, &new_values.image)?;
         }
         spec.guest.has_blank_disk = false;
     }
@@ -394,6 +400,7 @@ fn update_machine(
 
 fn update_guest(
     view: &Cluster,
+    project: &Name,
     requested_fields: &BTreeSet<&str>,
     new_values: &CreateVm,
     spec: &mut VmSpec,
@@ -404,11 +411,11 @@ fn update_guest(
         let preference = spec::find_preference(view, existing)?;
         let overrides = if is_whole { new_values.tuning } else { PreferenceSpec::default() };
         let Guest { system, firmware, tpm, seed, .. } =
-            spec::merge_guest_settings(view, preference.as_ref(), &overrides, &[])?;
+            spec::merge_guest_settings(view, project, preference.as_ref(), &overrides, &[])?;
         spec.guest = Guest { system, firmware, tpm, seed, ..spec.guest.clone() };
     }
     if is_whole || requested_fields.contains("guest.media") {
-        spec.guest = spec.guest.clone().with_drives(spec::resolve_drives(view, &new_values.media)?);
+        spec.guest = spec.guest.clone().with_drives(spec::resolve_drives(view, project, &new_values.media)?);
     }
     // Clients of earlier releases send no hardware, and must not remove it.
     if requested_fields.contains("guest.hardware") || is_whole && new_values.hardware.is_some() {

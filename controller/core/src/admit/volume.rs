@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_model::vm::VmSpec;
 use berth_model::volume::{IoLimits, VolumeSource, VolumeSpec};
-use berth_model::{Bytes, Uid, VolumeUid};
+use berth_model::{Bytes, Name, Uid, VolumeUid};
 use berth_state::storage::{NewObject, StorageCommand, VolumeContent};
 use berth_state::{Body, Cluster, Precondition, Rejection};
 
@@ -28,6 +28,8 @@ pub struct CreateVolume {
     pub size: u64,
     /// Name of the image to copy; empty creates a blank volume.
     pub image: String,
+    /// The project in which `image` is looked up instead. Whoever sets it has checked the right `volume.use` there.
+    pub image_project: Option<Name>,
     pub limits: IoLimits,
     /// Empty means that of the source, or else the default.
     pub storage_class: String,
@@ -84,7 +86,8 @@ fn find_content(view: &Cluster, request: &CreateVolume) -> Result<(VolumeContent
     match (request.image.as_str(), request.from_volume.as_str(), request.from_snapshot.as_str()) {
         ("", "", "") => Ok((VolumeContent::Spec, VolumeSource::Blank, None)),
         (image, "", "") => {
-            let image = spec::find_image(view, image)?;
+            let own = parse_project(&request.project)?;
+            let image = spec::find_image(view, request.image_project.as_ref().unwrap_or(&own), image)?;
             let size = Some(image.virtual_size);
             Ok((VolumeContent::Spec, VolumeSource::Image(image), size))
         }

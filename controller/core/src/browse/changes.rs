@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_model::access::Right;
+use berth_model::image::Image;
 use berth_model::{Actor, Name, Revision};
 use berth_state::history::ObjectKind;
 use berth_state::{Change, Cluster, ObjectVersions};
@@ -36,7 +37,9 @@ impl ChangeLog {
         for change in changes {
             let Some((kind, meta)) = change.object.kind_and_meta() else { continue };
             let project = if kind == ObjectKind::Project { &meta.name } else { &meta.project };
-            let has_project = kind == ObjectKind::Project || kind.is_in_project();
+            let has_project = kind == ObjectKind::Project
+                || kind.is_in_project()
+                || kind == ObjectKind::Image && Image::owner(meta).is_some();
             self.last.insert((kind, has_project.then(|| project.clone())), self.count);
             if matches!(change.object, ObjectVersions::Project { after: None, .. }) {
                 self.reset();
@@ -122,8 +125,9 @@ impl ChangeWatch {
         let is_everything = was_reset || before.as_ref() != Some(&rights);
         let is_shown = |(kind, project): &(ObjectKind, Option<Name>)| {
             let is_elsewhere = self.project.as_ref().zip(project.as_ref()).is_some_and(|(wanted, its)| wanted != its);
-            // Those who look at one project can still choose another.
-            (!is_elsewhere || *kind == ObjectKind::Project) && may_know(&reader, &rights, *kind, project.as_ref())
+            // Those who look at one project can still choose another, and have the images of all in one list.
+            (!is_elsewhere || matches!(kind, ObjectKind::Project | ObjectKind::Image))
+                && may_know(&reader, &rights, *kind, project.as_ref())
         };
         let kinds = changed.into_iter().filter(is_shown).map(|(kind, _)| kind).collect();
         self.seen = Some((count, rights));
@@ -136,8 +140,8 @@ fn may_know(reader: &Reader, rights: &Rights, kind: ObjectKind, project: Option<
     let allows = |right| reader.allows(right, project);
     let allows_somewhere = |right| allows(right) || rights.projects.iter().any(|(_, rights)| rights.contains(&right));
     match kind {
-        ObjectKind::Image
-        | ObjectKind::InstanceType
+        ObjectKind::Image => project.is_none() || allows(Right::VolumeRead),
+        ObjectKind::InstanceType
         | ObjectKind::Preference
         | ObjectKind::Role
         | ObjectKind::StorageClass

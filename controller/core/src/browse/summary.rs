@@ -163,7 +163,9 @@ pub(super) fn summarise(index: &Index, reader: &Reader, project: Option<&Name>) 
     let view = &*index.view;
     let shows = |right, name: &Name| project.is_none_or(|project| project == name) && reader.allows(right, Some(name));
     let shows_job = |job: &Job| match job.action {
-        JobAction::Import { .. } => reader.allows(Right::ImageUpdate, None) && reader.may_see_image(&job.meta),
+        JobAction::Import { .. } if view.project_of_image(&job.meta).is_none() => {
+            reader.allows(Right::ImageUpdate, None) && reader.may_see_image(&job.meta)
+        }
         _ => shows(Right::VolumeRead, &job.meta.project),
     };
     let vms = index.vms.readable(reader, project);

@@ -2,11 +2,10 @@
 
 use berth_model::access::Right;
 use berth_model::instancetype::PreferenceSpec;
-use berth_state::Body;
 
 use super::{Answer, Caller, Control, RequiredRight};
 use crate::admit::{self, CreateImage};
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 
 impl Control {
     /// Creates an instance type; `memory` is in bytes.
@@ -54,6 +53,7 @@ impl Control {
     pub async fn create_image(&self, caller: &Caller, request: &CreateImage) -> Result<Answer, Error> {
         let random = self.environment.random();
         self.propose_change(caller, RequiredRight::ClusterWide(Right::ImageUpdate), |view| {
+            admit::authorise_digest(view, &caller.actor, &request.sha256)?;
             admit::create_image(view, request, random)
         })
         .await
@@ -66,15 +66,6 @@ impl Control {
     }
 
     pub async fn delete_image(&self, caller: &Caller, name: &str) -> Result<Answer, Error> {
-        self.propose_change(caller, RequiredRight::ClusterWide(Right::ImageUpdate), |view| {
-            let name = admit::parse_image_name(name)?;
-            if view.images.contains_key(&name) || view.import_of_image(name.as_str()).is_some() {
-                Ok(Body::DeleteImage { name })
-            } else {
-                Err(Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no image {name:?}"))
-                    .hint("'berth image list' shows the existing ones"))
-            }
-        })
-        .await
+        self.propose_change(caller, RequiredRight::AnyRole, |view| admit::delete_image(view, &caller.actor, name)).await
     }
 }

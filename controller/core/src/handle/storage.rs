@@ -124,8 +124,11 @@ impl Control {
     /// Starts an import, which creates the image when it succeeds.
     pub async fn import_image(&self, caller: &Caller, request: &admit::ImportImage) -> Result<Answer, Error> {
         let random = self.environment.random();
-        self.propose_job(caller, ClusterWide(Right::ImageUpdate), |view| admit::import_image(view, request, random))
-            .await
+        self.propose_job(caller, AnyRole, |view| {
+            admit::authorise_import(view, &caller.actor, request)?;
+            admit::import_image(view, request, random)
+        })
+        .await
     }
 
     /// An empty `class` keeps the pool, an empty `host` the host.

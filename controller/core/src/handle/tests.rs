@@ -1,5 +1,7 @@
 //! Tests of [`Control`]: first answers, repeated requests, lagging members and lost answers.
 
+mod private_images;
+
 use std::time::Duration;
 
 use berth_model::Revision;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use berth_model::access::Right;
 use berth_model::host::Host;
+use berth_model::image::Image;
 use berth_model::storage::{ImageSource, Job, JobAction, JobResult, Pool, StorageClassSpec};
 use berth_model::{Bytes, Meta, Uid};
 use berth_state::Cluster;
@@ -14,11 +15,13 @@ use crate::error::{Error, ErrorKind};
 use crate::reader::Reader;
 
 impl Reader {
-    /// Finds a job of this project, or an import, which belongs to the cluster like its image.
+    /// Finds a job of this project, or the import of any image that the caller may see.
     pub fn find_job(&self, project: &str, name: &str) -> Result<(&Arc<Cluster>, &Arc<Job>), Error> {
         let (view, project) = (self.authorise_any_role()?, admit::parse_project(project)?);
         let job = name.parse::<Uid>().ok().and_then(|uid| view.storage.jobs.get(&uid));
-        if let Some(import) = job.filter(|job| matches!(job.action, JobAction::Import { .. })) {
+        if let Some(import) =
+            job.filter(|job| matches!(job.action, JobAction::Import { .. }) && self.may_see_image(&job.meta))
+        {
             return Ok((view, import));
         }
         self.authorise_in_project(Right::VolumeRead, &project)?;
@@ -27,6 +30,16 @@ impl Reader {
             Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no job {name:?} in project {project:?}"))
                 .hint("'berth job list' shows the existing ones")
         })
+    }
+
+    /// Finds the job to which the caller wants to send a part of a file.
+    pub fn find_upload(&self, name: &str) -> Result<(&Arc<Cluster>, &Arc<Job>), Error> {
+        let view = self.authorise_any_role()?;
+        let job = name.parse::<Uid>().ok().and_then(|uid| view.storage.jobs.get(&uid));
+        // The Kubernetes API receives its uploads itself, with a token for their volume.
+        let meta = job.map(|job| &job.meta).filter(|meta| !Image::is_by_leader(&meta.labels));
+        admit::authorise_image_change(view, self.actor(), Right::VolumeCreate, meta)?;
+        self.find_job("", name)
     }
 }
 

@@ -1,7 +1,6 @@
 //! Images for DataVolumes and container disks: one download for each source and project.
 //!
-//! Members of a project may not create images for the cluster, so the leader does it for them. Such an image is private:
-//! it is hidden from other projects, and its name is a keyed hash that they cannot guess.
+//! The leader imports them, so that a VM with a container disk needs no right for volumes. They belong to the project.
 
 use std::collections::BTreeSet;
 
@@ -29,17 +28,18 @@ const MIN_LIFETIME: Millis = Millis::seconds(3600);
 const MAX_IN_PROJECT: usize = 64;
 const MAX_RUNNING_IN_PROJECT: usize = 4;
 
-fn is_private(meta: &Meta) -> bool {
-    meta.labels.contains_key(Image::PRIVATE_LABEL)
+/// Whether it exists only for the disks that are made from it.
+fn is_temporary(meta: &Meta) -> bool {
+    Image::owner(meta).is_some() && !Image::is_kept(&meta.labels)
 }
 
-/// The imports of private images, whether they run or have ended, with the names of the images.
+/// The imports of temporary images, whether they run or have ended, with the names of the images.
 fn imports(view: &Cluster) -> impl Iterator<Item = (&Name, &Job)> {
     let all = view.imported_image_names().filter_map(|name| Some((name, &**view.import_of_image(name.as_str())?)));
-    all.filter(|(_, job)| is_private(&job.meta))
+    all.filter(|(_, job)| is_temporary(&job.meta))
 }
 
-/// For the name of a private image, which every project can use that knows it.
+/// For the name of a private image, which must not reveal the credentials of its download.
 pub(super) fn unguessable(draft: &Draft, identity: &str) -> Uid {
     let identity = digest(&SHA256, identity.as_bytes());
     let hash = draft.seal().keyed_hash(identity.as_ref().try_into().expect("SHA-256 has 32 bytes"));
@@ -49,8 +49,11 @@ pub(super) fn unguessable(draft: &Draft, identity: &str) -> Uid {
 /// Returns the name of the image, or starts its import.
 pub(super) fn ensure(draft: &mut Draft, user: &KubeObject, source: &ImageSource) -> Step<String> {
     let download = match source {
-        ImageSource::Cluster(name) if draft.view().images.contains_key(name.as_str()) => return Ok(name.clone()),
         ImageSource::Cluster(name) => {
+            let view = draft.view();
+            if view.images.get(name.as_str()).is_some_and(|image| view.may_use_image(&user.meta.project, image)) {
+                return Ok(name.clone());
+            }
             return Err(Blocked::Waiting(IMPORT_FAILED, format!("the cluster has no image {name:?}")));
         }
         ImageSource::Download(download) => download,
@@ -83,7 +86,7 @@ pub(super) fn ensure(draft: &mut Draft, user: &KubeObject, source: &ImageSource)
 
 /// Whether a project may start another import; otherwise the reason and the message of the obstacle.
 pub(super) fn check_limits(view: &Cluster, project: &Name, is_new: bool) -> Result<(), (&'static str, String)> {
-    let is_limited = |job: &Job| job.meta.labels[Image::PRIVATE_LABEL] != Image::PRIVATE_BY_OPERATOR;
+    let is_limited = |job: &Job| Image::is_by_leader(&job.meta.labels);
     let own: Vec<_> = imports(view).filter(|(_, job)| job.meta.project == *project && is_limited(job)).collect();
     if own.iter().filter(|(_, job)| job.is_running()).count() >= MAX_RUNNING_IN_PROJECT {
         return Err((IMPORTING, "it waits for other downloads or uploads of the project".into()));
@@ -112,7 +115,8 @@ fn credentials(draft: &Draft, user: &KubeObject, download: &Download) -> Step<Ve
 }
 
 fn start(draft: &mut Draft, project: &Name, name: &str, download: &Download, credentials: Vec<u8>) -> Step {
-    let labels = std::collections::BTreeMap::from([(Image::PRIVATE_LABEL.to_owned(), "true".to_owned())]);
+    let labels =
+        std::collections::BTreeMap::from([(Image::PRIVATE_LABEL.to_owned(), Image::PRIVATE_BY_LEADER.to_owned())]);
     let mut request = ImportImage { name: name.to_owned(), labels: labels.clone(), ..download.request.clone() };
     if !credentials.is_empty() {
         request.secret = format!("{project}/{name}");
@@ -135,7 +139,7 @@ fn start(draft: &mut Draft, project: &Name, name: &str, download: &Download, cre
 pub(super) fn clean_up(draft: &mut Draft) {
     let (view, now) = (draft.view().clone(), draft.now());
     let is_running = |name: &Name| view.import_of_image(name.as_str()).is_some_and(|job| job.is_running());
-    let secrets = view.secrets.values().filter(|secret| is_private(&secret.meta) && !is_running(&secret.meta.name));
+    let secrets = view.secrets.values().filter(|secret| is_temporary(&secret.meta) && !is_running(&secret.meta.name));
     let secrets = secrets.filter(|secret| secret.meta.name.as_str().starts_with("import-")).filter_map(|secret| {
         admit::delete_secret(&view, &Target::named(secret.meta.project.as_str(), secret.meta.name.as_str())).ok()
     });
@@ -144,7 +148,11 @@ pub(super) fn clean_up(draft: &mut Draft) {
         view.import_of_image(name.as_str())
             .is_none_or(|job| job.end.as_ref().is_some_and(|(at, _)| now.since(*at) >= MIN_LIFETIME))
     };
-    let images = view.images.values().filter(|image| is_private(&image.meta)).map(|image| &image.meta.name);
+    // An image loses its import only with its project. One of the default project without an import was registered by an
+    // operator, perhaps before the label had a meaning (invariant: Later rules delete nothing earlier).
+    let images = view.images.values().map(|image| &image.meta);
+    let images = images.filter(|meta| is_temporary(meta) && meta.project != Name::default_project());
+    let images = images.map(|meta| &meta.name);
     let names: BTreeSet<_> = images.chain(imports(&view).map(|(name, _)| name)).filter(is_old).collect();
     let unused =
         names.into_iter().filter(|name| view.images.get(*name).is_none_or(|image| !used.contains(&image.spec.sha256)));

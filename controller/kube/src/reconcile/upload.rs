@@ -63,7 +63,7 @@ pub(crate) fn start(draft: &mut Draft, stored: &KubeObject, size: Bytes) -> Resu
         draft.push(&Actor::leader(), Body::DeleteImage { name: name.clone() })?;
     }
     image::check_limits(draft.view(), project, true).map_err(|(_, message)| Status::new(429, message))?;
-    let labels = [(Image::PRIVATE_LABEL.to_owned(), "true".to_owned())].into();
+    let labels = [(Image::PRIVATE_LABEL.to_owned(), Image::PRIVATE_BY_LEADER.to_owned())].into();
     let image = NewObject { labels, ..NewObject::new(uid, project.clone(), name) };
     // An upload is never continued, so it needs no checksum to show that its parts are of one file.
     let request = ImageImport { source: ImageSource::Upload { size }, checksum: None, secret: None };

@@ -139,6 +139,7 @@ fn request(draft: &mut Draft, stored: &KubeObject, object: &Value) -> Step<Creat
             let original = ready(draft.view(), &other, name.as_str())?;
             request.image =
                 unchanged_image(draft.view(), &original).ok_or_else(|| Status::invalid("spec.source.pvc", reason))?;
+            request.image_project = Some(other);
         }
         Content::Copy { name, .. } => {
             let original = ready(draft.view(), project, name.as_str())?;

@@ -17,6 +17,7 @@ mod migrations;
 mod mobility_settings;
 mod networks;
 mod objects;
+mod private_images;
 mod probes;
 mod snapshots;
 mod tools;

@@ -98,6 +98,7 @@ fn execute(
     access::authorise_command(cluster, &command.actor, &command.body)?;
     sealing::check_sealing_key(cluster, &command.body)?;
     guest_cluster::check_parts(cluster, command)?;
+    storage::check_import_limits(cluster, command)?;
     let access_guard = AccessGuard::before_command(cluster, command);
     let quota_guard = QuotaGuard::before_command(cluster, &command.body)?;
     let first = changes.len();

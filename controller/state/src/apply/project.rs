@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_model::image::Image;
 use berth_model::kube::{KubeKey, KubeKind};
 use berth_model::project::{Project, Quota, QuotaResource};
 use berth_model::{Meta, Name, Timestamp, Uid};
@@ -76,6 +77,8 @@ pub(super) fn delete(
     let usage = cluster.usage(name);
     let amounts = [QuotaResource::Vms, QuotaResource::Volumes, QuotaResource::Secrets]
         .map(|resource| (resource, usage.amount_of(resource)));
+    let mut images = cluster.images.values().map(|image| &image.meta);
+    let kept_image = images.find(|image| image.project == *name && Image::is_kept(&image.labels));
     let contents: Vec<_> = amounts
         .iter()
         .filter(|(_, amount)| *amount > 0)
@@ -84,6 +87,7 @@ pub(super) fn delete(
         .chain(
             cluster.guest_clusters_by_name(Some(name), None).map(|guest| format!("guest cluster {}", guest.meta.name)),
         )
+        .chain(kept_image.map(|image| format!("image {}", image.name)))
         .chain((cluster.kube.size_in(name) > 0).then(|| "objects of the Kubernetes API".to_owned()))
         .collect();
     if !contents.is_empty() {

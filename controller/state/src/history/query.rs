@@ -107,7 +107,9 @@ impl History {
 impl Query<'_> {
     fn is_visible(&self, cluster: &Cluster, record: &ChangeRecord) -> bool {
         let is_allowed = |actor: &Actor| {
-            if record.kind.is_in_project() {
+            // A record has no labels, so an image of the default project looks like one of the cluster.
+            let is_private_image = record.kind == ObjectKind::Image && record.project != Name::default_project();
+            if record.kind.is_in_project() || is_private_image {
                 cluster.may_read_history(actor, Right::HistoryRead, &record.project, record.changed_at)
             } else {
                 cluster.is_allowed(actor, Right::HistoryRead, None)
@@ -118,7 +120,9 @@ impl Query<'_> {
 
     pub(super) fn matches(&self, record: &ChangeRecord) -> bool {
         let object = self.object.is_none_or(|selected| {
-            selected.kind == record.kind && *selected.project == record.project && *selected.name == record.name
+            // The name of an image is unique in the cluster, whichever project has it.
+            let is_in_place = record.kind == ObjectKind::Image || *selected.project == record.project;
+            selected.kind == record.kind && is_in_place && *selected.name == record.name
         });
         let actor =
             self.actor.is_none_or(|selected| selected == record.actor.name || selected == record.actor.to_string());

@@ -8,7 +8,7 @@ use berth_model::network::{DnsConfig, Link, NicAddress};
 use berth_model::storage::{BackupFacts, BackupSchedule, PoolAccess, SecretRef, Snapshot};
 use berth_model::vm::{NicSpec, VmSpec};
 use berth_model::volume::Volume;
-use berth_model::{HostUid, Millis, Name, Timestamp, Uid, VolumeUid};
+use berth_model::{Actor, HostUid, Millis, Name, Timestamp, Uid, VolumeUid};
 use ipnet::{Ipv4Net, Ipv6Net};
 
 use super::{NewObject, SnapshotSource, StorageCommand};
@@ -192,7 +192,7 @@ impl BackupCommand {
         recreation.vm.as_ref().map(|(_, spec)| spec)
     }
 
-    pub(super) fn required_rights(&self, cluster: &Cluster) -> Option<Vec<(Right, Option<Name>)>> {
+    pub(super) fn required_rights(&self, cluster: &Cluster, actor: &Actor) -> Option<Vec<(Right, Option<Name>)>> {
         let in_project = |project: &Name, rights: &[Right]| -> Vec<_> {
             rights.iter().map(|right| (*right, Some(project.clone()))).collect()
         };
@@ -220,12 +220,12 @@ impl BackupCommand {
                     pool: None,
                     freeze: *freeze,
                 };
-                plain.required_rights(cluster)?
+                plain.required_rights(cluster, actor)?
             }
             Self::Verify { backup, .. } => in_project(&backup.project, &[Right::VolumeUpdate]),
             Self::RestoreDisks { job, backup, .. } => {
                 let BackupRef { project, name, uid: _, expect } = backup.clone();
-                StorageCommand::RestoreSnapshot { job: *job, project, name, expect }.required_rights(cluster)?
+                StorageCommand::RestoreSnapshot { job: *job, project, name, expect }.required_rights(cluster, actor)?
             }
             Self::Recreate(recreation) => {
                 let (mut reading, mut creating) =

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use berth_model::access::Right;
+use berth_model::image::Image;
 use berth_model::storage::{
     ImageImport, JobAction, JobResult, PoolOnHost, PoolSpec, Provenance, SecretRef, StorageClassSpec,
 };
 use berth_model::vm::VmSpec;
 use berth_model::volume::VolumeSpec;
-use berth_model::{HostUid, Meta, Millis, Name, Timestamp, Uid, VmUid, VolumeUid};
+use berth_model::{Actor, HostUid, Meta, Millis, Name, Timestamp, Uid, VmUid, VolumeUid};
 
 use super::BackupCommand;
 use crate::{Cluster, Precondition};
@@ -265,7 +266,7 @@ impl StorageCommand {
     ///
     /// A copy gives access to the data, so it needs the right to use volumes. Whatever reads or replaces the disk of a
     /// VM needs the right to change that VM.
-    pub(crate) fn required_rights(&self, cluster: &Cluster) -> Option<Vec<(Right, Option<Name>)>> {
+    pub(crate) fn required_rights(&self, cluster: &Cluster, actor: &Actor) -> Option<Vec<(Right, Option<Name>)>> {
         let in_project = |project: &Name, rights: &[Right]| -> Vec<_> {
             rights.iter().map(|right| (*right, Some(project.clone()))).collect()
         };
@@ -279,7 +280,7 @@ impl StorageCommand {
             [(right, None)].into_iter().chain(secret).collect()
         };
         Some(match self {
-            Self::Backup(command) => command.required_rights(cluster)?,
+            Self::Backup(command) => command.required_rights(cluster, actor)?,
             Self::NotePools { .. } | Self::FinishJob { .. } | Self::NoteDamage { .. } | Self::AdoptDisks { .. } => {
                 return None;
             }
@@ -293,7 +294,16 @@ impl StorageCommand {
             Self::CreateClass { .. } | Self::SetDefaultClass { .. } | Self::DeleteClass { .. } => {
                 vec![(Right::CatalogUpdate, None)]
             }
-            Self::ImportImage { request, .. } => with_secret(Right::ImageUpdate, request.secret.as_ref()),
+            Self::ImportImage { image, request, is_refresh } => {
+                let right = if *is_refresh {
+                    cluster.right_to_change_named_image(actor, Right::VolumeUpdate, &image.name)
+                } else {
+                    let owner = image.labels.contains_key(Image::PRIVATE_LABEL).then_some(&image.project);
+                    cluster.right_to_change_image(actor, Right::VolumeCreate, owner)
+                };
+                let secret = request.secret.iter().map(|secret| (Right::SecretUse, Some(secret.project.clone())));
+                [right].into_iter().chain(secret).collect()
+            }
             Self::CreateVolume { volume, content, .. } => {
                 let reading = match content {
                     VolumeContent::Spec => Vec::new(),
@@ -330,7 +340,9 @@ impl StorageCommand {
             Self::DeleteSnapshot { project, .. } => in_project(project, &[Right::VolumeDelete]),
             Self::CancelJob { job } => {
                 match cluster.storage.jobs.get(job).map(|job| (&job.action, &job.meta.project)) {
-                    Some((JobAction::Import { .. }, _)) => vec![(Right::ImageUpdate, None)],
+                    Some((JobAction::Import { image, .. }, _)) => {
+                        vec![cluster.right_to_change_named_image(actor, Right::VolumeUpdate, image)]
+                    }
                     Some((JobAction::Delete { .. }, _)) => vec![(Right::ClusterUpdate, None)],
                     Some((_, project)) => in_project(project, &[Right::VolumeUpdate]),
                     None => Vec::new(),

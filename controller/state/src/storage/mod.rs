@@ -4,6 +4,7 @@ mod backup;
 mod capacity;
 mod command;
 mod images;
+mod private_images;
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -20,8 +20,14 @@ pub(super) fn import_image(request: &mut v1::ImportImageRequest) -> Option<Comma
     }
     // The request does not have the name of the file.
     let file = (take(&mut request.upload_size_bytes) > 0).then_some("FILE");
-    let command = Command::new("image create")
-        .word(take(&mut request.name))
+    let is_private = take(&mut request.keep);
+    let command = if is_private {
+        Command::about("image create", &mut request.private_project, &mut request.name)
+    } else {
+        Command::new("image create").word(take(&mut request.name))
+    };
+    let command = command
+        .flag("private", is_private)
         .each("url", take(&mut request.urls))
         .text("registry", &mut request.registry)
         .each("file", file)
@@ -30,14 +36,15 @@ pub(super) fn import_image(request: &mut v1::ImportImageRequest) -> Option<Comma
 }
 
 pub(super) fn image_manifest(request: &mut v1::ImportImageRequest) -> Option<Value> {
-    let mut urls = take(&mut request.urls).into_iter();
+    let (mut urls, is_private) = (take(&mut request.urls).into_iter(), take(&mut request.keep));
     let spec = json!({
         "url": urls.next(), "mirrors": urls.collect::<Vec<_>>(), "registry": take(&mut request.registry),
         "checksum": take(&mut request.checksum), "secret": take(&mut request.secret),
+        "private": is_private.then_some(true),
     });
     Some(document(
         "Image",
-        metadata(None, &mut request.name, &mut request.labels),
+        metadata(is_private.then_some(&mut request.private_project), &mut request.name, &mut request.labels),
         json!({"spec": without_empty(spec)}),
     ))
 }

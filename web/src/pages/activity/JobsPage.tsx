@@ -5,6 +5,7 @@ import { type Job, JobPhase, JobService } from "@/gen/berth/v1/job_pb";
 import { duration, sentence } from "@/lib/format";
 import { Empty, Page, Segmented, useSearchParam } from "@/ui";
 
+import { mayChangeImage } from "../images/owner";
 import { useOpener } from "../shared/Change";
 import { HostLink, Listing, textColumn, timeColumn, useProjectColumn } from "../shared/Listing";
 import { CancelJob, JobBadge, JobProgress } from "./jobs";
@@ -29,7 +30,8 @@ export default function JobsPage() {
   const query = useReadAll(JobService.method.listJobs, { project: useProject() }, (page) => page.jobs);
   const isShown = (job: Job) =>
     show === "all" || job.phase === (show === "running" ? JobPhase.RUNNING : JobPhase.FAILED);
-  const mayCancel = (job: Job) => (job.imageImport ? can("image.update", "") : can("volume.update", job.meta?.project));
+  const mayCancel = (job: Job) =>
+    job.imageImport ? mayChangeImage(can, "volume.update", job) : can("volume.update", job.meta?.project);
   const options = [
     { value: "all", label: "All" },
     { value: "running", label: "Running" },

@@ -9,6 +9,7 @@ import { JobProgress } from "../activity/jobs";
 import { useOpener } from "../shared/Change";
 import { HostLink } from "../shared/Listing";
 import { DeleteImage, RefreshImage, UploadImage } from "./dialogs";
+import { mayChangeImage, ownerOf } from "./owner";
 import { canRefresh, ImageBadge, isImporting, isUploading } from "./status";
 
 function Details({ image }: { image: Image }) {
@@ -29,6 +30,7 @@ function Details({ image }: { image: Image }) {
       <Card title="Image">
         <Properties
           items={[
+            ["Available to", ownerOf(image) ? `Project ${ownerOf(image)}` : "All projects"],
             spec && ["Disk size", bytes(spec.virtualSizeBytes)],
             spec && ["SHA-256", <code key="sum">{spec.sha256}</code>],
             origin && ["Source", origin.source],
@@ -66,7 +68,7 @@ export default function ImagePage() {
   const [can, opener] = [useCan(), useOpener()];
   const query = useRead(ImageService.method.getImage, { name });
   const image = query.data?.image;
-  const mayChange = can("image.update", "");
+  const may = (right: string) => !!image && mayChangeImage(can, right, image);
   return (
     <Page
       title={name}
@@ -75,9 +77,13 @@ export default function ImagePage() {
       actions={
         image && (
           <>
-            {mayChange && <Button onClick={opener(DeleteImage, { image })}>{image.spec ? "Delete" : "Discard"}</Button>}
-            {mayChange && canRefresh(image) && <Button onClick={opener(RefreshImage, { image })}>Refresh</Button>}
-            {mayChange && isUploading(image) && (
+            {may("volume.delete") && (
+              <Button onClick={opener(DeleteImage, { image })}>{image.spec ? "Delete" : "Discard"}</Button>
+            )}
+            {may("volume.update") && canRefresh(image) && (
+              <Button onClick={opener(RefreshImage, { image })}>Refresh</Button>
+            )}
+            {may("volume.create") && isUploading(image) && (
               <Button variant="primary" onClick={opener(UploadImage, { image })}>
                 Resume upload
               </Button>

@@ -8,8 +8,9 @@ import { Button, Card, Empty, Labels, Page, Row } from "@/ui";
 
 import { JobProgress } from "../activity/jobs";
 import { useOpener } from "../shared/Change";
-import { CREATED, Listing, nameColumn, numberColumn } from "../shared/Listing";
+import { CREATED, Listing, nameColumn, numberColumn, textColumn } from "../shared/Listing";
 import { DeleteImage, ImportImage, UploadImage, UploadProgress } from "./dialogs";
+import { mayChangeImage, ownerOf } from "./owner";
 import { ImageBadge, isImporting, isUploading, verifiedCopies } from "./status";
 import { useUploads } from "./uploads";
 
@@ -21,9 +22,10 @@ function Detail({ image }: { image: Image }) {
 
 export default function ImagesPage() {
   const [opener, uploads] = [useOpener(), useUploads()];
-  const mayChange = useCan()("image.update", "");
+  const can = useCan();
+  const mayImport = can("image.update", "") || can("volume.create");
   const query = useReadAll(ImageService.method.listImages, { includeUnfinished: true }, (page) => page.images);
-  const actions = mayChange && (
+  const actions = mayImport && (
     <Row>
       <Button icon={Upload} onClick={opener(UploadImage, {})}>
         Upload
@@ -37,7 +39,7 @@ export default function ImagesPage() {
     <Page
       fill
       title="Images"
-      subtitle="Disks from which VMs and volumes are made. All projects share them."
+      subtitle="Disks from which VMs and volumes are made, for all projects or for one."
       actions={actions}
     >
       {uploads.map((upload) => (
@@ -56,19 +58,20 @@ export default function ImagesPage() {
         columns={[
           nameColumn((image: Image) => path("images", image.meta?.name)),
           { key: "state", header: "State", width: 130, cell: (image) => <ImageBadge image={image} /> },
+          textColumn("Available to", (image: Image) => ownerOf(image) || "All projects"),
           { key: "detail", header: "Details", grow: 2.5, cell: (image) => <Detail image={image} /> },
           numberColumn("Disk size", (image: Image) => image.spec?.virtualSizeBytes, bytes),
           numberColumn("On hosts", verifiedCopies),
           CREATED,
         ]}
         rowActions={(image) => [
-          mayChange &&
+          mayChangeImage(can, "volume.create", image) &&
             isUploading(image) &&
             !uploads.some(({ name }) => name === image.meta?.name) && {
               label: "Resume upload…",
               onSelect: opener(UploadImage, { image }),
             },
-          mayChange && {
+          mayChangeImage(can, "volume.delete", image) && {
             label: image.spec ? "Delete…" : "Discard…",
             danger: true,
             onSelect: opener(DeleteImage, { image }),
@@ -76,7 +79,7 @@ export default function ImagesPage() {
         ]}
         empty={
           <Empty icon={Disc3} title="No images" action={actions}>
-            {mayChange
+            {mayImport
               ? "Import the cloud image of a distribution from its URL, or upload a disk or an ISO file."
               : "Ask an operator of the cluster to import one."}
           </Empty>

@@ -1,17 +1,34 @@
 import { useLocation } from "wouter";
 
-import { step, writeTo } from "@/api";
+import { step, useCan, useProjects, writeTo } from "@/api";
 import { type Image, ImageService } from "@/gen/berth/v1/image_pb";
 import type { Snapshot } from "@/gen/berth/v1/snapshot_pb";
 import { bytes, nameError } from "@/lib/format";
 import { FileField, FormDialog, Progress, Segmented, SelectField, TextArea, TextField, useFields } from "@/ui";
 
 import { ChangeForm, type Closable, ConfirmChange } from "../shared/Change";
-import { LabelsField, named, NameField, SecretField } from "../shared/fields";
+import { LabelsField, named, NameField, SecretField, useFirstProject } from "../shared/fields";
 import * as read from "../shared/read";
+import { isTemporary, ownedBy, ownerOf } from "./owner";
 import { startUpload, stopUpload, type Upload, useUploads } from "./uploads";
 
+/** The owner with which a form begins: the cluster, if the account may give it images. */
+function useFirstOwner(): string {
+  const [can, project] = [useCan(), useFirstProject("volume.create")];
+  return can("image.update", "") ? "" : project;
+}
+
+function OwnerField(props: { value: string; onChange: (value: string) => void }) {
+  const cluster = useCan()("image.update", "") ? [{ value: "", label: "All projects" }] : [];
+  const projects = useProjects("volume.create").map((value) => ({ value, label: `Project ${value}` }));
+  const hint = props.value
+    ? "No other project sees it. It counts against the storage quota."
+    : "All projects can read the image, with any secrets on the disk.";
+  return <SelectField label="Available to" hint={hint} options={[...cluster, ...projects]} {...props} />;
+}
+
 export function ImportImage({ onClose }: Closable) {
+  const owner = useFirstOwner();
   const { values, bind } = useFields({
     name: "",
     source: "url",
@@ -19,6 +36,7 @@ export function ImportImage({ onClose }: Closable) {
     registry: "",
     checksum: "",
     secret: "",
+    owner,
     labels: "",
   });
   const byUrl = values.source === "url";
@@ -36,10 +54,12 @@ export function ImportImage({ onClose }: Closable) {
         registry: byUrl ? "" : read.text(values.registry),
         checksum: values.checksum.trim(),
         secret: values.secret,
+        ...ownedBy(values.owner),
       })}
       onClose={onClose}
     >
       <NameField placeholder="debian-13" {...bind("name")} error={imageNameError(values.name)} />
+      <OwnerField {...bind("owner")} />
       <Segmented
         label="Source"
         options={[
@@ -107,7 +127,9 @@ function nameOfFile(file: File): string {
 
 /** With `image`, it resumes the upload of that image. */
 export function UploadImage({ image, onClose }: Closable & { image?: Image }) {
+  const owner = useFirstOwner();
   const { values, bind, set } = useFields({
+    owner,
     name: image?.meta?.name ?? "",
     file: undefined as File | undefined,
     checksum: "",
@@ -120,6 +142,8 @@ export function UploadImage({ image, onClose }: Closable & { image?: Image }) {
     labels: image?.meta?.labels ?? read.labels(values.labels),
     checksum: values.checksum.trim(),
     file: read.need(file?.size ? file : undefined),
+    ...ownedBy(image ? ownerOf(image) : values.owner),
+    ...(image && isTemporary(image) && { keep: false }),
   }));
   return (
     <FormDialog
@@ -133,6 +157,8 @@ export function UploadImage({ image, onClose }: Closable & { image?: Image }) {
             labels: request.labels,
             checksum: request.checksum,
             uploadSizeBytes: BigInt(request.file.size),
+            privateProject: request.privateProject,
+            keep: request.keep,
           }),
       ]}
       onSubmit={() => startUpload(read.need(request))}
@@ -153,6 +179,7 @@ export function UploadImage({ image, onClose }: Closable & { image?: Image }) {
         }}
       />
       {!image && <NameField {...bind("name")} error={imageNameError(values.name)} />}
+      {!image && <OwnerField {...bind("owner")} />}
       <TextField
         label="Checksum"
         mono
@@ -168,13 +195,15 @@ export function UploadImage({ image, onClose }: Closable & { image?: Image }) {
 
 export function ImageFromSnapshot({ snapshot: { meta, disks }, onClose }: Closable & { snapshot: Snapshot }) {
   const [, navigate] = useLocation();
-  const { values, bind } = useFields({ name: "", volume: disks[0]?.volume ?? "", labels: "" });
+  const owner = useCan()("image.update", "") ? "" : (meta?.project ?? "");
+  const { values, bind } = useFields({ name: "", owner, volume: disks[0]?.volume ?? "", labels: "" });
   const upload = useUploads().find(({ name }) => name === values.name);
   const request = read.attempt(() => ({
     name: readName(values.name),
     labels: read.labels(values.labels),
     checksum: "",
     file: { project: meta?.project ?? "", name: meta?.name ?? "", volume: values.volume },
+    ...ownedBy(values.owner),
   }));
   return (
     <FormDialog
@@ -187,11 +216,9 @@ export function ImageFromSnapshot({ snapshot: { meta, disks }, onClose }: Closab
       }}
       onClose={onClose}
     >
-      <p>
-        All projects can read the image, with any secrets on the disk. The data passes through this tab, so keep it
-        open.
-      </p>
+      <p>The data passes through this tab, so keep it open.</p>
       <NameField {...bind("name")} error={imageNameError(values.name)} />
+      <OwnerField {...bind("owner")} />
       {disks.length > 1 && (
         <SelectField label="Disk" options={named(disks.map(({ volume }) => volume))} {...bind("volume")} />
       )}

@@ -2,6 +2,8 @@ import type { Image } from "@/gen/berth/v1/image_pb";
 import { JobPhase } from "@/gen/berth/v1/job_pb";
 import { Badge } from "@/ui";
 
+import { isTemporary } from "./owner";
+
 export function isImporting({ importJob }: Image): boolean {
   return importJob?.phase === JobPhase.RUNNING;
 }
@@ -12,8 +14,7 @@ export function isUploading(image: Image): boolean {
 
 export function canRefresh(image: Image): boolean {
   const source = image.importJob?.imageImport?.source;
-  const isPrivate = "berth.dev/private" in (image.meta?.labels ?? {});
-  return !!image.spec && !!source && !source.startsWith("upload") && !isImporting(image) && !isPrivate;
+  return !!image.spec && !!source && !source.startsWith("upload") && !isImporting(image) && !isTemporary(image);
 }
 
 export function verifiedCopies({ copies }: Image): number {

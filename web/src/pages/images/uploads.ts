@@ -59,10 +59,13 @@ interface UploadRequest {
   file: File | SnapshotDisk;
   /** Computed if it is empty. */
   checksum: string;
+  /** Empty for an image of the cluster. */
+  privateProject: string;
+  keep: boolean;
 }
 
 /** Resolves once the cluster has accepted the import; the file is sent afterwards. The same request resumes an upload. */
-export async function startUpload({ name, labels, file, checksum }: UploadRequest): Promise<void> {
+export async function startUpload({ name, file, checksum, ...rest }: UploadRequest): Promise<void> {
   if (uploads.get().some((upload) => upload.name === name)) throw new Error(`this tab is uploading ${name} already`);
   const controller = new AbortController();
   const { signal } = controller;
@@ -90,7 +93,7 @@ export async function startUpload({ name, labels, file, checksum }: UploadReques
     const { source, checksum: sum } = await open();
     const { job } = await call(
       ImageService.method.importImage,
-      { name, labels, checksum: sum, uploadSizeBytes: BigInt(source.size) },
+      { ...rest, name, checksum: sum, uploadSizeBytes: BigInt(source.size) },
       { signal },
     );
     report("Uploading", source.size)(0);

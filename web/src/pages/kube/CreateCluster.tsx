@@ -7,6 +7,7 @@ import { nameError } from "@/lib/format";
 import { path } from "@/lib/paths";
 import { CheckField, FieldRow, SelectField, TextArea, useFields } from "@/ui";
 
+import { usableIn } from "../images/owner";
 import { ChangeForm, type Closable } from "../shared/Change";
 import {
   CountField,
@@ -45,14 +46,21 @@ export function SizeFields({ pool, change }: { pool: PoolValues; change: (part: 
   );
 }
 
-export function ImageField(props: { value: string; onChange: (value: string) => void }) {
+export function ImageField({
+  project,
+  ...props
+}: {
+  project: string | undefined;
+  value: string;
+  onChange: (value: string) => void;
+}) {
   const images = useReadAll(ImageService.method.listImages, {}, (page) => page.images).data;
   return (
     <SelectField
       label="Node image"
       required
       hint="With cloud-init, kubeadm and containerd. It decides the version of Kubernetes."
-      options={named(namesOf(images))}
+      options={named(namesOf(usableIn(project, images)))}
       {...props}
     />
   );
@@ -106,7 +114,7 @@ export function CreateCluster({ onClose }: Closable) {
         />
         <ProjectField right="network.create" {...bind("project")} />
       </FieldRow>
-      <ImageField {...bind("image")} />
+      <ImageField project={values.project} {...bind("image")} />
       <fieldset className="field">
         <legend>Control plane</legend>
         <div className="repeated-item">

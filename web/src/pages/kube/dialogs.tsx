@@ -156,7 +156,7 @@ function Upgrade({ cluster, onClose }: Props) {
       request={() => ({ ...target(cluster), image: read.need(read.changed(cluster.spec?.image, values.image)) })}
       onClose={onClose}
     >
-      <ImageField {...bind("image")} />
+      <ImageField project={cluster.meta?.project} {...bind("image")} />
       <Notice tone="warn" title="All nodes are replaced, one at a time, the control plane first">
         {drainText(cluster)}
       </Notice>

@@ -118,8 +118,7 @@ export default function SnapshotsPage() {
                 onSelect: opener(CreateVolume, { snapshot }),
               },
             snapshot.ready &&
-              may("volume.use", "volume.create") &&
-              can("image.update", "") && {
+              may("volume.use", "volume.create") && {
                 label: "Create an image from it…",
                 onSelect: opener(ImageFromSnapshot, { snapshot }),
               },

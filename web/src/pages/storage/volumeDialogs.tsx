@@ -8,6 +8,7 @@ import { type Volume, VolumePhase, VolumeService } from "@/gen/berth/v1/volume_p
 import { bytes, enumLabel, sizeInput } from "@/lib/format";
 import { Badge, FieldRow, type MenuItem, SelectField, useFields } from "@/ui";
 
+import { usableIn } from "../images/owner";
 import { ChangeForm, type Closable, ConfirmChange, useOpener } from "../shared/Change";
 import {
   CountField,
@@ -79,7 +80,7 @@ export function CreateVolume({ volume, snapshot, onClose }: Closable & { volume?
           label="Contents"
           options={[
             { value: "", label: "Blank" },
-            ...namesOf(images).map((value) => ({ value, label: `Image ${value}` })),
+            ...namesOf(usableIn(values.project, images)).map((value) => ({ value, label: `Image ${value}` })),
           ]}
           {...bind("image")}
         />

@@ -38,6 +38,7 @@ import {
   useFields,
 } from "@/ui";
 
+import { ownerOf } from "../images/owner";
 import { errorsOf, NEW_VM, type NewVm, NO_NETWORK, requestOf } from "./createForm";
 import { Forecast } from "./Placement";
 import { byName, PROTECTIONS, RUN_STRATEGIES, TEMPLATES } from "./vm";
@@ -46,14 +47,18 @@ import "./vms.css";
 interface ImageChoice {
   name: string;
   size: bigint;
+  /** Empty for an image of the cluster. */
+  owner: string;
 }
 
 export default function CreateVmPage() {
   const can = useCan();
   const images = useReadAll(ImageService.method.listImages, {}, (page) =>
-    page.images.flatMap(({ meta, spec }) => (meta && spec ? [{ name: meta.name, size: spec.virtualSizeBytes }] : [])),
+    page.images.flatMap(({ meta, spec }) =>
+      meta && spec ? [{ name: meta.name, size: spec.virtualSizeBytes, owner: ownerOf({ meta }) }] : [],
+    ),
   );
-  const importImage = can("image.update", "") && (
+  const importImage = (can("image.update", "") || can("volume.create")) && (
     <LinkButton href="/images" variant="primary">
       Go to images
     </LinkButton>
@@ -83,11 +88,13 @@ function Form({ images }: { images: readonly ImageChoice[] }) {
   const projects = useProjects("vm.create");
   const [params] = useSearchParams();
   const [, navigate] = useLocation();
-  const form = useFields<NewVm>(() => ({
-    ...NEW_VM,
-    project: [chosenProject, "default"].find((name) => projects.includes(name)) ?? projects[0] ?? "default",
-    image: params.get("image") ?? images[0]?.name ?? "",
-  }));
+  const imagesOf = (project: string) => images.filter(({ owner }) => owner === "" || owner === project);
+  const form = useFields<NewVm>(() => {
+    const owner = images.find(({ name }) => name === params.get("image"))?.owner ?? "";
+    const project =
+      [owner, chosenProject, "default"].find((name) => projects.includes(name)) ?? projects[0] ?? "default";
+    return { ...NEW_VM, project, image: params.get("image") ?? imagesOf(project)[0]?.name ?? "" };
+  });
   const { name, project } = form.values;
   const request = requestOf(form.values);
   const steps = request && name ? [step(VmService.method.createVm, request)] : [];
@@ -117,12 +124,14 @@ function Form({ images }: { images: readonly ImageChoice[] }) {
               onChange={(value) => {
                 form.set("project", value);
                 form.set("network", "");
+                const usable = imagesOf(value).map((image) => image.name);
+                if (!usable.includes(form.values.image)) form.set("image", usable[0] ?? "");
               }}
             />
             <TextField label="Labels" placeholder="app=web" error={section.errors.labels} {...form.bind("labels")} />
           </FieldRow>
         </Card>
-        <BootDisk {...section} images={images} />
+        <BootDisk {...section} images={imagesOf(project)} />
         <Size {...section} />
         <Network {...section} />
         <Guest {...section} />

@@ -22,6 +22,7 @@ import {
   useFields,
 } from "@/ui";
 
+import { usableIn } from "../images/owner";
 import type { VmDialogProps } from "./actions";
 import { byName, isUp, refOf, targetOf } from "./vm";
 
@@ -256,7 +257,7 @@ function CdDialog({ vm, drive, onClose }: VmDialogProps & { drive: number }) {
     >
       <SelectField
         label="Image"
-        options={[{ value: "", label: "None: eject the CD" }, ...byName(images)]}
+        options={[{ value: "", label: "None: eject the CD" }, ...byName(usableIn(vm.meta?.project, images))]}
         {...form.bind("image")}
       />
     </FormDialog>

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use berth_model::image::{Image, ImageSpec};
+use berth_model::project::QuotaExcess;
 use berth_model::storage::{Checksum, ImageImport, ImageSource, Job, JobAction, Pool};
 use berth_model::{Bytes, HostUid, Meta, Name};
 
+use super::import_limits::quota_excess;
 use super::{copy, job, not_found, refused};
 use crate::storage::NewObject;
 use crate::{Change, Cluster, Outcome, Rejection};
@@ -20,7 +22,9 @@ pub(super) fn start(
 ) -> Result<Outcome, Rejection> {
     let is_same = |action: &JobAction| matches!(action, JobAction::Import { request: other, .. } if other == request);
     let running = cluster.import_of_image(image.name.as_str()).filter(|job| job.is_running());
-    if let Some(job) = running.filter(|job| is_same(&job.action)) {
+    let owner = image.labels.contains_key(Image::PRIVATE_LABEL).then_some(&image.project);
+    let is_own = |job: &Job| !cluster.has_project_images() || Image::owner(&job.meta) == owner;
+    if let Some(job) = running.filter(|job| is_same(&job.action) && is_own(job)) {
         return Ok(Outcome::Job(job.meta.uid));
     }
     if is_refresh {
@@ -37,6 +41,9 @@ pub(super) fn start(
         ImageSource::Upload { size } => (size, false),
         ImageSource::Urls(_) | ImageSource::Registry(_) => (Bytes(1), true),
     };
+    if cluster.has_project_images() && !is_refresh {
+        check_project(cluster, image, size)?;
+    }
     // Imports of the same source under other names share one download. Each upload has its own data.
     let (download, host) = match cluster.running_jobs().find(|job| may_share && is_same(&job.action)) {
         Some(job) => (job.task_id(), job.host),
@@ -53,6 +60,28 @@ pub(super) fn start(
         forget(cluster, changes, &image.name);
     }
     job::start(cluster, changes, job)
+}
+
+/// The size of the disk is known only at the end. That of the file spares most uploads that would fail then.
+fn check_project(cluster: &Cluster, image: &NewObject, size: Bytes) -> Result<(), Rejection> {
+    let project = image.project.clone();
+    if !cluster.projects.contains_key(&project) {
+        return Err(Rejection::ProjectNotFound { name: project });
+    }
+    match quota_excess(cluster, &project, &image.name, size).filter(|_| Image::is_kept(&image.labels)) {
+        Some(QuotaExcess { resource, quota, used, requested }) => {
+            Err(Rejection::QuotaExceeded { project, quantity: resource, quota, used, additional: requested })
+        }
+        None => Ok(()),
+    }
+}
+
+/// Why the project of an import cannot keep its result.
+pub(super) fn refusal_of_result(cluster: &Cluster, job: &Job, name: &Name, spec: ImageSpec) -> Option<String> {
+    let (project, size) = (&job.meta.project, spec.virtual_size);
+    let excess = quota_excess(cluster, project, name, size).filter(|_| Image::is_kept(&job.meta.labels))?;
+    let (used, quota) = (Bytes(excess.used), Bytes(excess.quota));
+    Some(format!("its disk has {size}, and project {project} uses {used} of its storage quota of {quota}"))
 }
 
 fn check_refresh(cluster: &Cluster, name: &Name, request: &ImageImport) -> Result<(), Rejection> {

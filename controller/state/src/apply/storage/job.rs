@@ -147,6 +147,10 @@ pub(super) fn finish(
             cluster.set_snapshot(changes, key, Some(backup));
         }
         (JobAction::Import { image, .. }, JobResult::Imported(imported)) => {
+            if let Some(message) = super::import::refusal_of_result(cluster, &job, image, imported.spec) {
+                fail(cluster, changes, job, message);
+                return Ok(Outcome::Job(uid));
+            }
             super::import::finish(cluster, changes, &job, image, imported.spec);
         }
         (JobAction::Snapshot { .. }, JobResult::Copied { disks, consistency }) if disks.len() == job.copies.len() => {
@@ -316,9 +320,11 @@ pub(in crate::apply) fn forget_host(cluster: &mut Cluster, changes: &mut Vec<Cha
     cluster.set_pools_on_host(host.uid(), Vec::new());
 }
 
-/// Removes the ended jobs of a project, so that a later project with its name does not see them.
+/// Removes the ended jobs and the imports of a project, so that a later project with its name does not see them.
 pub(in crate::apply) fn forget_project(cluster: &mut Cluster, changes: &mut Vec<Change>, project: &Name) {
-    let ended = cluster.storage.jobs.values().filter(|job| job.meta.project == *project && !job.is_running());
+    let is_over =
+        |job: &Job| !job.is_running() || cluster.has_project_images() && matches!(job.action, JobAction::Import { .. });
+    let ended = cluster.storage.jobs.values().filter(|job| job.meta.project == *project && is_over(job));
     for uid in ended.map(|job| job.meta.uid).collect::<Vec<_>>() {
         cluster.set_job(changes, uid, None);
     }

@@ -9,6 +9,7 @@ mod boot_disk;
 mod copy;
 mod create;
 mod import;
+mod import_limits;
 mod job;
 mod pool;
 mod recreate;
@@ -23,6 +24,7 @@ pub(super) use backup::check_is_no_key;
 pub(super) use boot_disk::{check_spec_change, follow_size};
 pub(super) use copy::check_growth;
 pub(super) use import::forget as forget_import;
+pub(super) use import_limits::check as check_import_limits;
 pub(super) use job::{abandon_host, delete_file, forget_host, forget_project, leave_host, remove_vm};
 
 use super::check_revision;

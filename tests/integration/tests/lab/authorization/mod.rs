@@ -205,3 +205,39 @@ async fn project_member_sees_only_own_project() {
     assert!(output.err.contains("vm.exec"), "{}", output.err);
     bo.run_ok(&["vm", "delete", "web", "--project", "shop"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn project_admin_imports_what_others_cannot_reach() {
+    let world = World::up(1).await;
+    let admin = world.cli();
+    admin.run_ok(&["account", "create", "admin", "--role", "cluster-admin"]).await;
+    for project in ["shop", "bank"] {
+        admin.run_ok(&["project", "create", project]).await;
+        admin.run_ok(&["account", "create", project, "--role", &format!("admin@{project}")]).await;
+    }
+    let [shop, bank] = ["shop", "bank"].map(|account| world.cli_as(Role::Operator, account));
+    let (disk, domain) =
+        (berth_integration::idle_image().path.display().to_string(), world.lab().state_dir().join("old.xml"));
+    std::fs::copy(&disk, domain.with_file_name("boot.qcow2")).unwrap();
+    let devices = "<disk><driver type='qcow2'/><source file='boot.qcow2'/><target bus='virtio'/></disk>";
+    let text = format!("<domain><name>old</name><memory unit='MiB'>64</memory><devices>{devices}</devices></domain>");
+    std::fs::write(&domain, text).unwrap();
+
+    shop.run(&["image", "create", "base", "--file", &disk, "-p", "shop"]).await.assert_failed(4, "BE-4005");
+    shop.run_ok(&["image", "create", "base", "--file", &disk, "--private", "-p", "shop"]).await;
+    shop.run_ok(&["vm", "import", domain.to_str().unwrap(), "--halted", "--performance", "density", "-p", "shop"])
+        .await;
+    shop.run_ok(&["volume", "create", "copy", "--image", "base", "-p", "shop"]).await;
+    for command in [&["image", "list"][..], &["history", "list"]] {
+        let (own, foreign) = (shop.run_ok(command).await, bank.run_ok(command).await);
+        assert!(own.contains("base") && own.contains("disk-"), "{own}");
+        assert!(!foreign.contains("base") && !foreign.contains("disk-"), "{foreign}");
+    }
+    let shown: serde_json::Value =
+        serde_json::from_str(&shop.run_ok(&["image", "show", "base", "-o", "json"]).await).unwrap();
+    let revision = shown["metadata"]["revision"].to_string();
+    shop.run_ok(&["history", "image", "base", "--revision", &revision]).await;
+    bank.run(&["history", "image", "base", "--revision", &revision]).await.assert_failed(4, "BE-4005");
+    bank.run(&["image", "show", "base"]).await.assert_failed(1, "BE-2002");
+    bank.run(&["volume", "create", "copy", "--image", "base", "-p", "bank"]).await.assert_failed(1, "BE-1005");
+}
