@@ -10,7 +10,7 @@ use berth_model::ceph::{CephOrder, CephReport};
 use berth_model::failover::{BmcReading, PowerAction, WitnessCall};
 use berth_model::host::Host;
 use berth_model::storage::{
-    BackupAnswer, BackupCall, BackupCheck, DiskListing, DiskSearch, Peer, PoolOnHost, PoolProbe, Task, TaskStatus,
+    BackupAnswer, BackupCall, BackupCheck, DiskListing, DiskSearch, Peer, PoolOnHost, PoolProbe, Task, TaskStatus, Work,
 };
 use berth_pki::ticket::Right;
 use berth_proto::v1;
@@ -36,7 +36,13 @@ pub(crate) struct GrpcHosts {
 #[async_trait]
 impl Hosts for GrpcHosts {
     async fn run_task(&self, host: &Host, task: &Task) -> Result<TaskStatus, CallError> {
-        self.storage.run_task(host, task).await.map_err(|status| to_call_error(&status))
+        self.storage.run_task(host, task).await.map_err(|status| match task.work {
+            // A daemon of release 0.3 skips the field that it does not know, and then misses the work.
+            Work::PoolImages { .. } if status.code() == Code::InvalidArgument => {
+                CallError::Unsupported(status.message().into())
+            }
+            _ => to_call_error(&status),
+        })
     }
 
     async fn probe_pools(&self, host: &Host, probes: &[PoolProbe]) -> Result<Vec<PoolOnHost>, CallError> {

@@ -162,6 +162,18 @@ tests:
               runbook: docs/runbooks/BerthPoolUnhealthy.md
   - interval: 1m
     input_series:
+      - { series: 'berth_pool_missing_images{instance="c1:7442",job="berth-controller",pool="full"}', values: '1x70' }
+      - { series: 'berth_pool_missing_images{instance="c1:7442",job="berth-controller",pool="copied"}', values: '1x20 0x50' }
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: BerthPoolIncomplete
+        exp_alerts:
+          - exp_labels: { severity: warning, pool: full }
+            exp_annotations:
+              summary: 'Pool full lacks images that its disks need'
+              runbook: docs/runbooks/BerthPoolIncomplete.md
+  - interval: 1m
+    input_series:
       - { series: 'up{instance="h1:7443",job="berth-hostd"}', values: '0x10' }
     alert_rule_test:
       - eval_time: 6m

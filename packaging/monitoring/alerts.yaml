@@ -115,6 +115,14 @@ groups:
         annotations:
           summary: 'Ceph of pool {{ $labels.pool }} has an error or does not answer'
           runbook: docs/runbooks/BerthPoolUnhealthy.md
+      - alert: BerthPoolIncomplete
+        expr: 'max by (pool) (berth_pool_missing_images) > 0'
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Pool {{ $labels.pool }} lacks images that its disks need'
+          runbook: docs/runbooks/BerthPoolIncomplete.md
       - alert: BerthVmDoesNotStart
         expr: 'max(berth_vm_longest_start_seconds) > 600'
         for: 10m

@@ -75,8 +75,8 @@ pub(crate) enum HostVerb {
     Remove {
         #[command(flatten)]
         host: ObjectArgs,
-        /// Confirm that the host never returns: remove it even if it has volumes or orphans, or may still run VMs that
-        /// 'confirm-dead' has moved to other hosts; its volumes are lost
+        /// Confirm that the host never returns: remove it even if it has volumes, orphans or the last copy of an
+        /// image, or may still run VMs that 'confirm-dead' has moved to other hosts; what only it has is lost
         #[arg(long)]
         never_returns: bool,
     },

@@ -66,9 +66,11 @@ pub(crate) fn show(pool: &PoolView, style: Style) -> String {
     rows.push(("Revision", metadata.revision.to_string()));
     let problems: String = status.hosts.iter().filter(|host| !host.ready).map(|host| problem(host) + "\n").collect();
     let schedules: Vec<_> = backup::schedules_of(pool).collect();
+    let missing = status.missing_images.iter().map(|(image, reason)| single_line(format!("{image}: {reason}")) + "\n");
     let sections = [
         ("Hosts that can use it", ready_hosts(pool, style)),
         ("Hosts that cannot", problems),
+        ("Images that its disks need and that only hosts have", missing.collect()),
         ("LUNs", luns(pool, style)),
         ("Schedules", if schedules.is_empty() { String::new() } else { backup::schedules(&schedules, style) }),
     ];

@@ -124,7 +124,7 @@ impl From<Rejection> for Error {
             Rejection::HostInUse { .. } => Self::new(ErrorKind::Precondition, "BE-2012", message).hint(
                 "if the host still works, start its daemon and delete its VMs, orphans and volumes with their data; if it is \
                  dead, 'berth host confirm-dead' places its VMs elsewhere with new disks, and 'berth host remove \
-                 --never-returns' then gives up its volumes",
+                 --never-returns' then gives up what only it has",
             ),
             Rejection::BuiltIn { .. } => Self::new(ErrorKind::Precondition, "BE-2013", message)
                 .hint("create your own under another name"),

@@ -24,6 +24,7 @@ mod images;
 mod jobs;
 mod migrations;
 mod placement;
+mod pool_images;
 mod pools;
 mod rebalance;
 mod renewals;
@@ -67,6 +68,7 @@ pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLi
         AnyDuty::new(backup_lists::BackupLists::default()),
         AnyDuty::new(backup_schedules::BackupSchedules::default()),
         AnyDuty::new(state_backups::StateBackups::default()),
+        AnyDuty::new(pool_images::PoolImages::default()),
     ]
 }
 

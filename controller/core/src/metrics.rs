@@ -36,6 +36,8 @@ pub struct ClusterMetrics {
     pub pool_used_percent: BTreeMap<Name, u64>,
     /// Of each pool in Ceph: 0 healthy, 1 warning, 2 error, 3 no host reaches it.
     pub pool_health: BTreeMap<Name, u64>,
+    /// Number of images that the disks of each pool need and that it does not have.
+    pub pool_missing_images: BTreeMap<Name, u64>,
 }
 
 const PHASES: [VmPhase; 10] = [
@@ -65,6 +67,9 @@ impl ClusterMetrics {
             longest_wait: Millis::default(),
             longest_start: Millis::default(),
             pool_used_percent: view.pools().map(|pool| (pool.meta.name.clone(), used_percent(view, pool))).collect(),
+            pool_missing_images: (view.missing_pool_images().into_iter())
+                .map(|(pool, images)| (pool, images.len() as u64))
+                .collect(),
             pool_health: view
                 .pools()
                 .filter_map(|pool| Some((pool.meta.name.clone(), health_level(view, pool)?)))

@@ -174,7 +174,15 @@ impl HostService for Service {
         let evicted =
             done.host().map_or(0, |host| host.evictions.iter().filter(|placement| !placement.is_for_volume()).count());
         let evicted = u32::try_from(evicted).unwrap_or(u32::MAX);
-        Ok(Response::new(v1::ConfirmDeadAnswer { host, revision: done.revision.0, request_id, evicted }))
+        let with_new_disk = done.host().into_iter().flat_map(|host| done.view.vms_with_disk_left_on(host));
+        let vms_with_new_disk = with_new_disk.map(|vm| format!("{}/{}", vm.meta.project, vm.meta.name)).collect();
+        Ok(Response::new(v1::ConfirmDeadAnswer {
+            host,
+            revision: done.revision.0,
+            request_id,
+            evicted,
+            vms_with_new_disk,
+        }))
     }
 
     async fn remove_host(
@@ -184,7 +192,8 @@ impl HostService for Service {
         let (caller, request_id, request) = caller::parse_write_request("RemoveHost", request)?;
         let v1::RemoveHostRequest { write, name, never_returns } = request;
         let target = target(write.as_ref(), name);
-        let done = self.0.cluster_handle.remove_host(&caller, &target, never_returns).await.map_err(error::status)?;
-        Ok(Response::new(v1::RemoveHostAnswer { revision: done.revision.0, request_id }))
+        let (done, lost) =
+            self.0.cluster_handle.remove_host(&caller, &target, never_returns).await.map_err(error::status)?;
+        Ok(Response::new(v1::RemoveHostAnswer { revision: done.revision.0, request_id, lost }))
     }
 }

@@ -8,7 +8,8 @@ use berth_control::storage::{UsableClass, usable_classes};
 use berth_control::{Answer, Error, ErrorKind};
 use berth_model::access::Right;
 use berth_model::host::{Host, Liveness};
-use berth_model::storage::{BackupSchedule, Pool, PoolKind, PoolOnHost, RbdPool, StorageClassSpec};
+use berth_model::image::Sha256Digest;
+use berth_model::storage::{BackupSchedule, ImageInPool, Pool, PoolKind, PoolOnHost, RbdPool, StorageClassSpec};
 use berth_model::volume::IoLimits;
 use berth_model::{Bytes, Meta, Millis, Name};
 use berth_proto::v1;
@@ -65,6 +66,7 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
         space,
         hosts,
         health: view.pool_health(pool).unwrap_or_default().into(),
+        missing_images: if kind.stores_images() { missing_images(view, pool) } else { Vec::new() },
         being_read: pool.backups.is_being_read,
         state_saved_at_ms: pool
             .backups
@@ -73,6 +75,21 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
             .map(|(schedule, at)| (schedule.to_string(), at.as_millis()))
             .collect(),
     }
+}
+
+fn missing_images(view: &Cluster, pool: &Pool) -> Vec<v1::MissingPoolImage> {
+    /// The rest appears when these have been copied.
+    const MAX_LISTED: usize = 100;
+    let missing = view.missing_pool_images().remove(&pool.meta.name).unwrap_or_default();
+    let to_wire = |image: &Sha256Digest| {
+        let reason = match pool.images.get(image) {
+            Some(ImageInPool::Failed { reason }) => reason,
+            Some(ImageInPool::Unsupported) => "no host of the pool can store images; upgrade berth-hostd",
+            Some(ImageInPool::Stored) | None => "it is being copied",
+        };
+        v1::MissingPoolImage { sha256: image.to_string(), reason: reason.into() }
+    };
+    missing.iter().take(MAX_LISTED).map(to_wire).collect()
 }
 
 fn schedule_to_wire((name, schedule): (&Name, &BackupSchedule)) -> v1::BackupSchedule {

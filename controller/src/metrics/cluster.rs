@@ -39,6 +39,7 @@ impl Collector for ClusterCollector {
             longest_start,
             pool_used_percent,
             pool_health,
+            pool_missing_images,
         } = self.0.cluster_metrics();
         encode_counts_by_label(encoder, "berth_vms", "VMs by phase", "phase", &vms)?;
         encode_counts_by_label(
@@ -52,6 +53,8 @@ impl Collector for ClusterCollector {
         encode_counts_by_label(encoder, "berth_pool_used_percent", help, "pool", &pool_used_percent)?;
         let help = "Health of a pool in Ceph: 0 healthy, 1 warning, 2 error, 3 no host reaches it";
         encode_counts_by_label(encoder, "berth_pool_health", help, "pool", &pool_health)?;
+        let help = "Images that the disks of a shared pool need and that it does not have";
+        encode_counts_by_label(encoder, "berth_pool_missing_images", help, "pool", &pool_missing_images)?;
         let sessions = u64::try_from(self.0.host_session_count()).unwrap_or(u64::MAX);
         let wait = longest_wait.0 / 1000;
         let gauges = [

@@ -178,6 +178,7 @@ async fn metric_names_match_list() {
         names = names.replace(metric, &format!("{metric} peer"));
     }
     names = names.replace("pool_health gauge", "pool_health gauge pool");
+    names = names.replace("pool_missing_images gauge", "pool_missing_images gauge pool");
     // Nor do the labels of migrations, drains, backups and guest clusters.
     let with_labels = [busy_metrics(), backup_metrics(), ceph_metrics(), guest_cluster_metrics().await]
         .map(|metrics| metrics.describe_metrics());

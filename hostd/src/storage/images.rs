@@ -15,7 +15,9 @@ use berth_import::{AddressGuard, ArchiveKind, Compression, Job, Phase, Progress,
 use berth_libvirt::killpoint::reached;
 use berth_model::Uid;
 use berth_model::image::{ImageSpec, Sha256Digest};
-use berth_model::storage::{Checksum, DiskLocation, ImageSource, ImportedImage, JobResult, Peer, PoolKind, Work};
+use berth_model::storage::{
+    Checksum, DiskLocation, ImageSource, ImportedImage, JobResult, Peer, PoolImageWork, PoolKind, Work,
+};
 use berth_proto::v1::host_read_request::Subject;
 use ipnet::IpNet;
 
@@ -180,21 +182,32 @@ impl Tasks {
     }
 
     pub(super) fn fetch_image(&self, entry: &Entry, digest: Sha256Digest, from: &Peer) -> Result<()> {
+        self.add_image_from(entry, digest, &format!("host {}", from.name), |file, space| {
+            let received = self.receive(entry, from, Subject::Image(digest.to_string()), file, space);
+            // Without waiting, because the leader knows other hosts that have it.
+            received.map(drop).map_err(|error| failure!("cannot fetch the image: {error}"))
+        })
+    }
+
+    /// Adds an image unless this host has it. `receive` gets an empty file, and the number of bytes that it may write.
+    pub(super) fn add_image_from(
+        &self,
+        entry: &Entry,
+        digest: Sha256Digest,
+        source: &str,
+        receive: impl FnOnce(&File, u64) -> Result<()>,
+    ) -> Result<()> {
         let (images, stop) = (&self.storage.images, &entry.monitor.is_cancelled);
         if images.verified_image(digest, stop).is_err() {
             let dir = Directory::open(&entry.create_work_dir(&self.config.images_dir)?)?;
             let path = dir.path_of("image");
             let file = File::create(&path).map_err(StorageError::io("creating", &path))?;
-            let space = dir.free_bytes()?.saturating_sub(self.config.images.min_free.0);
-            let received = self.receive(entry, from, Subject::Image(digest.to_string()), &file, space);
-            // Without waiting, because the leader knows other hosts that have it.
-            received.map_err(|error| failure!("cannot fetch the image: {error}"))?;
+            receive(&file, dir.free_bytes()?.saturating_sub(self.config.images.min_free.0))?;
             reached("fetch: received");
             entry.monitor.report("verifying", 0, None);
             require!(
                 digest_of_file(&path, stop)? == digest,
-                "host {} sent a file with another digest; check its copy of the image",
-                from.name
+                "{source} sent a file with another digest; check its copy of the image"
             );
             images.add(&path, digest, stop)?;
             reached("fetch: stored");
@@ -239,8 +252,10 @@ fn needs_image(work: &Work, digest: Sha256Digest) -> bool {
     match work {
         Work::Copy { copies, .. } => copies.iter().any(|copy| copy.source.iter().chain([&copy.target]).any(has_it)),
         Work::Export(disk) => has_it(disk),
+        Work::PoolImages { work: PoolImageWork::Store { digest: stored, .. }, .. } => *stored == digest,
         Work::Import { .. }
         | Work::FetchImage { .. }
+        | Work::PoolImages { .. }
         | Work::RemoveImages(_)
         | Work::SaveFirmware { .. }
         | Work::Verify { .. }

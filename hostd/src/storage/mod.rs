@@ -16,6 +16,7 @@ mod images;
 mod live;
 mod migration;
 mod outcome;
+mod pool_images;
 mod probe;
 mod record;
 mod search;
@@ -39,7 +40,7 @@ use berth_hoststorage::moved;
 use berth_hoststorage::pool::Pools;
 use berth_libvirt::{BaseImage, DiskFormat, DiskKind, HostIoSupport, LibvirtBackend, SpareSlots, VolumeFile};
 use berth_model::image::Sha256Digest;
-use berth_model::storage::{DiskFile, DiskLocation, Pool, PoolKind};
+use berth_model::storage::{DiskFile, DiskLocation, Pool, PoolKind, PoolRef};
 use berth_model::volume::{self, VolumeSource};
 use berth_model::{Bytes, Stamp, Uid, VmUid, VolumeUid};
 use tokio::sync::Notify;
@@ -191,12 +192,16 @@ impl HostStorage {
     }
 
     fn disk(&self, location: &DiskLocation) -> Result<Disk, StorageError> {
-        if lock(&self.running_probes).get(&location.pool.uid).is_some_and(|started| started.elapsed() > HUNG_POOL_AFTER)
-        {
-            return Err(StorageError::Pool(probe::no_answer_text(&location.pool)));
-        }
-        self.wait_for_ceph_access(&location.pool);
+        self.check_pool_answers(&location.pool)?;
         Disk::new(&self.pools, location)
+    }
+
+    fn check_pool_answers(&self, pool: &PoolRef) -> Result<(), StorageError> {
+        if lock(&self.running_probes).get(&pool.uid).is_some_and(|started| started.elapsed() > HUNG_POOL_AFTER) {
+            return Err(StorageError::Pool(probe::no_answer_text(pool)));
+        }
+        self.wait_for_ceph_access(pool);
+        Ok(())
     }
 
     /// With its image, unless it is a device that has the image's data already.

@@ -17,7 +17,7 @@ use berth_hoststorage::StorageError;
 use berth_hoststorage::directory::Directory;
 use berth_hoststorage::monitor::Monitor;
 use berth_model::image::Sha256Digest;
-use berth_model::storage::{JobResult, PoolRef, Progress, Task, TaskStatus, Work};
+use berth_model::storage::{JobResult, PoolImageWork, PoolRef, Progress, Task, TaskStatus, Work};
 use berth_model::{Uid, VmUid};
 use berth_pki::Credentials;
 use berth_proto::v1;
@@ -75,7 +75,7 @@ pub struct Tasks {
     pub(super) next_transfer: Mutex<Instant>,
     pub(super) entries: Mutex<HashMap<Uid, Arc<Entry>>>,
     /// Limit how many tasks of each [`Queue`] work at the same time.
-    slots: [Semaphore; 6],
+    slots: [Semaphore; 7],
 }
 
 impl fmt::Debug for Tasks {
@@ -91,6 +91,7 @@ enum Queue {
     Copies,
     Backups,
     Verifications,
+    PoolImages,
     Quick,
 }
 
@@ -98,7 +99,8 @@ impl Queue {
     fn of(work: &Work) -> Self {
         match work {
             Work::Import { .. } => Self::Imports,
-            Work::FetchImage { .. } => Self::Fetches,
+            Work::FetchImage { .. } | Work::PoolImages { work: PoolImageWork::Fetch(_), .. } => Self::Fetches,
+            Work::PoolImages { .. } => Self::PoolImages,
             Work::Copy { copies, .. } if copies.iter().any(|copy| copy.target.pool.kind.is_for_backups()) => {
                 Self::Backups
             }
@@ -288,6 +290,7 @@ impl Tasks {
             Work::Copy { vm, mode, copies } => return self.copy(entry, *vm, *mode, copies),
             Work::FetchImage { digest, from } => self.fetch_image(entry, *digest, from)?,
             Work::RemoveImages(digests) => self.remove_images(entry, digests)?,
+            Work::PoolImages { pool, work } => self.work_on_pool_images(entry, pool, work)?,
             Work::SaveFirmware { vm, disk } => self.storage.prepare_departure(*vm, disk)?,
             Work::Delete(disk) if disk.pool.kind.is_for_backups() => self.delete_backup(entry, disk)?,
             Work::Verify { disks, bandwidth } => self.verify_backup(entry, disks, *bandwidth)?,

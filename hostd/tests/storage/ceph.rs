@@ -51,7 +51,8 @@ async fn copies_are_clones_and_leave_nothing_behind() {
         assert!(state.contains(expected), "{state}");
     }
 
-    let image = Some(host.import().await);
+    let digest = host.import().await;
+    let image = Some(digest);
     let (mut volume, sibling) = tokio::join!(host.fill(new_disk(&pool, image)), host.fill(new_disk(&pool, image)));
     assert_eq!(ceph.run("rbd ls vms").unwrap().lines().count(), 3, "the image is stored once");
     io(&ceph, &volume, &["write -P 1 2M 1M"]);
@@ -84,6 +85,7 @@ async fn copies_are_clones_and_leave_nothing_behind() {
     for disk in [volume, sibling] {
         assert_eq!(host.run(Work::Delete(disk)).await, JobResult::Done);
     }
+    crate::pool_images::check_copies(&host, &pool, digest).await;
     let left = ceph.run("rbd ls vms; rbd trash ls --all vms; rados -p vms ls | grep -e berth -e header").unwrap();
     assert_eq!(left.trim(), format!("berth-pool-{}", pool.uid));
 }

@@ -10,5 +10,6 @@ mod libvirt;
 mod live;
 mod metal;
 mod offline;
+mod pool_images;
 #[path = "../daemon/trust.rs"]
 mod trust;

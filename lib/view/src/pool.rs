@@ -78,6 +78,9 @@ pub struct PoolStatusView {
     /// By schedule.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub state_saved_at: BTreeMap<String, String>,
+    /// Why it does not have these images of its disks yet, by digest.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub missing_images: BTreeMap<String, String>,
 }
 
 #[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq)]
@@ -262,7 +265,9 @@ impl From<v1::StoragePool> for PoolView {
             state_saved_at_ms,
             health,
             withheld,
+            missing_images,
         } = wire;
+        let missing_images = missing_images.into_iter().map(|image| (image.sha256, image.reason)).collect();
         let state_saved_at =
             state_saved_at_ms.into_iter().map(|(name, at)| (name, Timestamp::from_millis(at).to_string())).collect();
         let (space, hosts) = (space.map(Into::into), hosts.into_iter().map(Into::into).collect());
@@ -271,7 +276,17 @@ impl From<v1::StoragePool> for PoolView {
             kind: "Pool",
             metadata: meta.into(),
             spec: spec.unwrap_or_default().into(),
-            status: PoolStatusView { shared, ready_hosts, health, space, hosts, being_read, withheld, state_saved_at },
+            status: PoolStatusView {
+                shared,
+                ready_hosts,
+                health,
+                space,
+                hosts,
+                being_read,
+                withheld,
+                state_saved_at,
+                missing_images,
+            },
         }
     }
 }

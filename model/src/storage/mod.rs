@@ -24,9 +24,13 @@ pub use checksum::{Algorithm, Checksum, ChecksumError};
 pub use file::{CopyMethod, DiskFile, DiskLocation, Provenance, VmStorage, VolumeStorage};
 pub use import::{ImageImport, ImageSource, ImportedImage, SecretRef};
 pub use job::{CopiedDisk, DiskCopy, Job, JobAction, JobResult, SnapshotConsistency};
-pub use pool::{Pool, PoolCapabilities, PoolKind, PoolOnHost, PoolRef, PoolSpec, StorageClass, StorageClassSpec};
+pub use pool::{
+    ImageInPool, Pool, PoolCapabilities, PoolKind, PoolOnHost, PoolRef, PoolSpec, StorageClass, StorageClassSpec,
+};
 pub use rbd::RbdPool;
 pub use schedule::{BackupSchedule, Retention};
 pub use search::{DiskListing, DiskOwner, DiskSearch, FoundDisk};
 pub use snapshot::{Snapshot, SnapshotDisk, SnapshotVm};
-pub use task::{BackupCheck, CopyMode, CopyTask, Peer, PoolProbe, Progress, ShareProof, Task, TaskStatus, Work};
+pub use task::{
+    BackupCheck, CopyMode, CopyTask, Peer, PoolImageWork, PoolProbe, Progress, ShareProof, Task, TaskStatus, Work,
+};

@@ -1,5 +1,6 @@
 //! Pools, in which disks are stored, and storage classes, by which users choose one.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
@@ -7,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{PoolAccess, PoolBackups, RbdPool, SecretRef};
 use crate::failover::WitnessPlace;
 use crate::host::StoragePool;
+use crate::image::Sha256Digest;
 use crate::volume::IoLimits;
 use crate::{Bytes, Meta, Name, Timestamp, Uid};
 
@@ -76,6 +78,12 @@ impl PoolKind {
         matches!(self, Self::SharedDirectory { .. } | Self::Rbd(_))
     }
 
+    /// Whether it has a copy of the images that its disks need (decision 30). A local pool has those of its host, a LUN is
+    /// filled when it is created, and a backup includes the data of the image.
+    pub const fn stores_images(&self) -> bool {
+        matches!(self, Self::SharedDirectory { .. } | Self::Rbd(_))
+    }
+
     /// The secret that hosts need to reach it.
     pub const fn secret(&self) -> Option<&SecretRef> {
         match self {
@@ -126,6 +134,21 @@ pub struct Pool {
     /// In a block pool: the LUN that holds the slots of keepers, and no volume.
     pub witness_lun: Option<String>,
     pub backups: PoolBackups,
+    /// The images that its disks need. One is missing here until the first attempt to store it has ended.
+    pub images: BTreeMap<Sha256Digest, ImageInPool>,
+}
+
+/// What the leader last found out about the copy of an image in a pool.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ImageInPool {
+    Stored,
+    /// The leader keeps trying.
+    Failed {
+        /// A sentence with cause and remedy.
+        reason: String,
+    },
+    /// Every host that can use the pool is of release 0.3 or older.
+    Unsupported,
 }
 
 impl Pool {
@@ -140,6 +163,7 @@ impl Pool {
                 is_initialised: true,
                 witness_lun: None,
                 backups: PoolBackups::default(),
+                images: BTreeMap::new(),
             }
         });
         &LOCAL
@@ -163,6 +187,10 @@ impl Pool {
             | PoolKind::BackupDirectory { .. }
             | PoolKind::S3 { .. } => None,
         }
+    }
+
+    pub fn has_image(&self, digest: Sha256Digest) -> bool {
+        self.images.get(&digest) == Some(&ImageInPool::Stored)
     }
 
     pub fn is_read_only(&self) -> bool {

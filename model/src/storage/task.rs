@@ -1,11 +1,13 @@
 //! What controllers ask of a host's storage, and what the host answers.
 
+use std::collections::BTreeSet;
+
 use ipnet::IpNet;
 
 use super::{BackupAccess, BackupOptions, Checksum, DiskLocation, DiskOwner, ImageSource, JobResult, PoolRef};
 use crate::image::Sha256Digest;
 use crate::session::UserData;
-use crate::{Bytes, Millis, Name, Uid, VmUid, VolumeUid};
+use crate::{Bytes, Millis, Name, Revision, Uid, VmUid, VolumeUid};
 
 /// Work for a host. It is sent again and again until it has a result, also to a daemon that has restarted and by a new
 /// leader, and has the same effect as if it ran once.
@@ -49,6 +51,24 @@ pub enum Work {
     Export(DiskLocation),
     /// Reads these disks of a backup, at most at this rate per second. Fails if one is damaged.
     Verify { disks: Vec<DiskLocation>, bandwidth: Option<Bytes> },
+    /// Works on the copies of images in a shared pool.
+    PoolImages { pool: PoolRef, work: PoolImageWork },
+}
+
+/// Tasks may arrive late and on different hosts. Their revisions tell which of two knows the newer state.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PoolImageWork {
+    /// Makes sure that the pool has this image, and that no removal of an earlier revision takes it.
+    Store {
+        digest: Sha256Digest,
+        revision: Revision,
+        /// Where the host fetches it if neither it nor the pool has it.
+        from: Option<Peer>,
+    },
+    /// Copies an image from the pool to the host.
+    Fetch(Sha256Digest),
+    /// Removes all other images, except those that were stored after this revision or that a disk in the pool is based on.
+    RemoveOthers { keep: BTreeSet<Sha256Digest>, revision: Revision },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -290,6 +290,7 @@ impl From<&Task> for v1::HostTask {
             }),
             Work::Delete(disk) => WireWork::Delete(disk.into()),
             Work::Export(disk) => WireWork::Export(disk.into()),
+            Work::PoolImages { pool, work } => WireWork::PoolImages(super::pool_images::to_wire(pool, work)),
             Work::Verify { disks, bandwidth } => WireWork::Verify(v1::HostVerify {
                 disks: each_to_wire(disks),
                 bandwidth_bytes: bandwidth.map(|bytes| bytes.0),
@@ -334,6 +335,7 @@ impl TryFrom<v1::HostTask> for Task {
             },
             WireWork::Delete(disk) => Work::Delete(convert_required(Some(disk), "delete")?),
             WireWork::Export(disk) => Work::Export(convert_required(Some(disk), "export")?),
+            WireWork::PoolImages(work) => super::pool_images::from_wire(work)?,
             WireWork::Verify(v1::HostVerify { disks, bandwidth_bytes }) => {
                 Work::Verify { disks: convert_each(disks, "verify.disks")?, bandwidth: bandwidth_bytes.map(Bytes) }
             }

@@ -39,6 +39,7 @@ mod nic;
 mod observed;
 mod orphan;
 mod orphan_placement;
+mod pool_images;
 mod project;
 mod report;
 mod rules;

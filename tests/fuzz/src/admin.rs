@@ -216,7 +216,7 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
         "RemoveHost" => {
             let (caller, request) = change(method, request)?;
             let v1::RemoveHostRequest { write, name, never_returns } = request;
-            control.remove_host(&caller, &requests::host(write.as_ref(), name), never_returns).await?
+            control.remove_host(&caller, &requests::host(write.as_ref(), name), never_returns).await?.0
         }
         "AdoptOrphan" => {
             let (caller, v1::AdoptOrphanRequest { write, host, vm }) = change(method, request)?;

@@ -32,6 +32,8 @@ pub enum InjectedBug {
     DetachedButOpen,
     /// The leader takes a lost answer for the failure of the task
     NoAnswerIsFailure,
+    /// A host reports that a shared pool has an image, which only its own disk has
+    ImageOnlyOnHosts,
     /// A host lets a NIC send before it has a directory that lists it
     NicOpenEarly,
     /// The target of a migration continues the guest as soon as it has everything

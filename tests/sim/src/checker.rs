@@ -18,6 +18,7 @@
 //! | one writer per volume | every attachment of a volume and every start, against the VMs that run on the machine |
 //! | one writer for each disk | every file that a guest or a task opens for writing, on all machines (`world/storage/data.rs`) |
 //! | no acknowledged data is lost | every disk that is opened, removed or written by a job, and all at the end (the same file) |
+//! | a pool has all that its disks need | what the state says about pools and protected VMs, every removal of an image, and all disks at the end (`world/storage/pool_images.rs`) |
 //! | no traffic before policies | packets of guests, against the policies that are ready (`world/directories.rs`) |
 //! | hosts have the directories of the leader | every change that a host gets, and all directories at the end |
 //! | NIC addresses are unique | every attachment of a NIC and every start, against the VMs that run on all machines |

@@ -187,9 +187,10 @@ const EXPECTED_MESSAGES_TO_HOST: [&str; 8] =
 const EXPECTED_MESSAGES_TO_CONTROLLER: [&str; 3] = ["Hello", "Heartbeat", "Report"];
 
 /// These and the following must occur with [`Scope::Everything`].
-const EXPECTED_JOB_AND_POLICY_COMMANDS: [&str; 15] = [
+const EXPECTED_JOB_AND_POLICY_COMMANDS: [&str; 16] = [
     "CreatePool",
     "NotePools",
+    "NotePoolImages",
     "MoveVolume",
     "MoveVm",
     "CreateSnapshot",
@@ -204,7 +205,7 @@ const EXPECTED_JOB_AND_POLICY_COMMANDS: [&str; 15] = [
     "DeleteNetworkObject",
     "ObserveNetworkObject",
 ];
-const EXPECTED_STORAGE_EVENTS: [&str; 22] = [
+const EXPECTED_STORAGE_EVENTS: [&str; 23] = [
     "backup written",
     "backup restored",
     "snapshot written",
@@ -218,6 +219,7 @@ const EXPECTED_STORAGE_EVENTS: [&str; 22] = [
     "live move",
     "read from other host",
     "shared disk opened",
+    "image stored in pool",
     "task waits for VM",
     "copy interrupted",
     "result found on disk",

@@ -172,6 +172,11 @@ fn lost_answer_taken_as_failure_is_found() {
 }
 
 #[test]
+fn image_that_only_hosts_have_is_found() {
+    assert_failover_bug_found(InjectedBug::ImageOnlyOnHosts, "a pool has all that its disks need");
+}
+
+#[test]
 fn nic_that_sends_before_its_directory_is_found() {
     assert_bug_found_by(1, InjectedBug::NicOpenEarly, "no traffic before policies");
 }

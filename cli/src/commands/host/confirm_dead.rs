@@ -50,6 +50,12 @@ pub(in crate::commands) async fn run(
                 service_client(channel).confirm_dead(request).await
             })
             .await?;
+    if !answer.vms_with_new_disk.is_empty() {
+        let vms = answer.vms_with_new_disk.join(", ");
+        let warning =
+            format!("these VMs get a new boot disk elsewhere, and only host {} has their data: {vms}", host.name);
+        session.printer.print_warning(&warning);
+    }
     let view = ConfirmedDeadView { host: host.name, evicted: answer.evicted, revision: answer.revision };
     session.print(&view, |_| {
         format!(

@@ -16,14 +16,16 @@ pub(in crate::commands) async fn run(
 ) -> Result<ExitStatus, Failure> {
     let WriteOptions { write, request_kind } = update::write_options(&host);
     let request = v1::RemoveHostRequest { write: Some(write), name: host.name.clone(), never_returns };
-    session
-        .client
-        .call(
-            &request_kind,
-            request,
-            |channel, request| async move { service_client(channel).remove_host(request).await },
-        )
-        .await?;
+    let answer =
+        session
+            .client
+            .call(&request_kind, request, |channel, request| async move {
+                service_client(channel).remove_host(request).await
+            })
+            .await?;
+    for lost in &answer.lost {
+        session.printer.print_warning(&format!("lost with host {}: {lost}", host.name));
+    }
     if session.global.output == Output::Table {
         session.printer.print_data(&format!("removed host {}\n", host.name))?;
     }

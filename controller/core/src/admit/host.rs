@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use berth_model::host::{Host, HostSpec, Overcommit, OvercommitPercent};
+use berth_model::host::{Host, HostSpec, Liveness, Overcommit, OvercommitPercent};
 use berth_model::placement::{Taint, TaintEffect};
-use berth_model::{HostUid, Meta, Name, Revision};
-use berth_state::{Body, Cluster, HostPatch, Precondition};
+use berth_model::{Meta, Name, Revision};
+use berth_state::{Body, Cluster, HostPatch, Precondition, Rejection};
 
 use super::fields::{check_labels, is_label_key, is_label_word, parse_name, truncated};
 use crate::error::{Error, ErrorKind};
+
+/// An error travels in a header, whose size is limited.
+const MAX_NAMED_LOSSES: usize = 10;
 
 /// Identifies a host, with the UID and revision that the client expects.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -214,10 +217,21 @@ pub fn confirm_dead(view: &Cluster, target: &HostTarget, name_again: &str) -> Re
     Ok(Body::ConfirmDead { host: host.uid(), expect: target.precondition() })
 }
 
-/// Apply checks whether anything is still bound to the host.
+/// Names what the cluster would lose with a host, at every cluster version. Apply checks whether anything is bound to it.
 pub fn remove_host(view: &Cluster, target: &HostTarget, never_returns: bool) -> Result<Body, Error> {
-    let host: HostUid = find_host(view, target)?.uid();
-    Ok(Body::RemoveHost { host, never_returns, expect: target.precondition() })
+    let host = find_host(view, target)?;
+    let lost = if never_returns || host.liveness == Liveness::Alive { Vec::new() } else { view.last_copies_on(host) };
+    if !lost.is_empty() {
+        let obstacle = view.obstacle_to_removal(host, false).map(|obstacle| obstacle + "; ").unwrap_or_default();
+        let more = match lost.len().saturating_sub(MAX_NAMED_LOSSES) {
+            0 => String::new(),
+            count => format!(", and {count} more"),
+        };
+        let named = lost[..lost.len().min(MAX_NAMED_LOSSES)].join(", ");
+        let reason = format!("{obstacle}it has the last copy of {named}{more}");
+        return Err(Rejection::HostInUse { name: host.meta.name.to_string(), reason }.into());
+    }
+    Ok(Body::RemoveHost { host: host.uid(), never_returns, expect: target.precondition() })
 }
 
 #[cfg(test)]

@@ -113,7 +113,13 @@ impl<'a> Forecast<'a> {
         for vm in vms {
             let cause = protection::outlook(view, vm).err();
             // One that stays stopped is placed too, and takes room.
-            if of_host.is_none() && matches!(cause, None | Some(NotProtected::Stopped | NotProtected::NotRestarted(_)))
+            if of_host.is_none()
+                && matches!(
+                    cause,
+                    None | Some(
+                        NotProtected::Stopped | NotProtected::NotRestarted(_) | NotProtected::ImageNotInPool { .. }
+                    )
+                )
             {
                 leaving.insert(vm.uid());
             }

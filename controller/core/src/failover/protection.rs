@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use berth_model::failover::{BmcCheck, FailoverMode, FenceProof, KeeperStatus, Protection};
 use berth_model::host::Host;
+use berth_model::image::ImageRef;
 use berth_model::mobility::ClusterMobility;
-use berth_model::storage::{Job, Pool, PoolKind};
+use berth_model::storage::{ImageInPool, Job, Pool, PoolKind};
 use berth_model::vm::{RunStrategy, Vm};
 use berth_model::volume::Volume;
 use berth_model::{Condition, ConditionStatus, Name, Timestamp};
@@ -31,6 +32,13 @@ pub enum NotProtected {
     Stopped,
     NotRestarted(RunStrategy),
     NotPlaced,
+    /// It would come back only while another host that has the image is alive. Without the error of a failed copy, which may
+    /// have paths and addresses.
+    ImageNotInPool {
+        image: Name,
+        pool: Name,
+        has_failed: bool,
+    },
     /// In the mode with BMCs only.
     NoLeases,
     NoKeeper {
@@ -66,7 +74,8 @@ pub fn outlook(view: &Cluster, vm: &Vm) -> Result<Vec<FenceProof>, NotProtected>
 /// The same for one proof.
 pub fn outlook_by(view: &Cluster, vm: &Vm, proof: FenceProof) -> Result<(), NotProtected> {
     check_vm(view, vm)?;
-    check_proof(view, vm, host_of(view, vm).ok_or(NotProtected::NotPlaced)?, proof)
+    check_proof(view, vm, host_of(view, vm).ok_or(NotProtected::NotPlaced)?, proof)?;
+    check_images(view, vm)
 }
 
 /// The condition `Protected`; none unless the VM asks for protection.
@@ -74,7 +83,7 @@ pub fn condition(view: &Cluster, vm: &Vm) -> Option<Condition> {
     if !is_requested(vm) {
         return None;
     }
-    let (status, reason, message) = match outlook(view, vm).as_deref() {
+    let (status, reason, mut message) = match outlook(view, vm).as_deref() {
         Ok([FenceProof::Lease]) => (ConditionStatus::True, "Lease", "it fails over when its host's lease ends".into()),
         Ok([FenceProof::Bmc]) => (ConditionStatus::True, "Bmc", "it fails over when its host is switched off".into()),
         Ok(_) => (
@@ -84,6 +93,14 @@ pub fn condition(view: &Cluster, vm: &Vm) -> Option<Condition> {
         ),
         Err(cause) => (ConditionStatus::False, cause.reason(), format!("{cause}; {}", cause.remedy())),
     };
+    let is_unsupported =
+        |(pool, image): &(&Pool, &ImageRef)| pool.images.get(&image.sha256) == Some(&ImageInPool::Unsupported);
+    if status == ConditionStatus::True
+        && let Some((pool, image)) = view.pool_images_of(vm).find(is_unsupported)
+    {
+        let (pool, image) = (&pool.meta.name, &image.name);
+        message = format!("{message}, if another host has image {image}; upgrade a host, so that pool {pool} gets it");
+    }
     let since = vm.assignment.as_ref().map_or(vm.meta.created_at, |assignment| assignment.at);
     Some(Condition { kind: "Protected".into(), status, reason: reason.into(), message, since })
 }
@@ -107,7 +124,9 @@ pub fn affected_vms<'a>(view: &'a Cluster, change: &ObjectVersions) -> Vec<&'a A
             view.vms_on(after.uid()).filter(differs).collect()
         }
         ObjectVersions::Volume { before, after: Some(after) } => {
-            let place = |volume: &Volume| (volume.storage.pool_name().clone(), volume.storage.is_retained);
+            let place = |Volume { storage, .. }: &Volume| {
+                (storage.pool_name().clone(), storage.is_retained, storage.is_standalone)
+            };
             let holder = after.holder.filter(|_| before.as_deref().map(place) != Some(place(after)));
             holder.and_then(|vm| view.vms.get(&vm)).into_iter().collect()
         }
@@ -121,6 +140,12 @@ pub fn affected_vms<'a>(view: &'a Cluster, change: &ObjectVersions) -> Vec<&'a A
         {
             let unguarded = view.hosts.values().filter(|host| host.failover.guard.is_none());
             unguarded.flat_map(|host| view.vms_on(host.uid())).collect()
+        }
+        ObjectVersions::Pool { before: Some(before), after: Some(after) } if before.images != after.images => {
+            let has_changed = |(pool, image): (&Pool, &ImageRef)| {
+                pool.meta.uid == after.meta.uid && before.images.get(&image.sha256) != after.images.get(&image.sha256)
+            };
+            view.vms.values().filter(|vm| is_requested(vm) && view.pool_images_of(vm).any(has_changed)).collect()
         }
         // An image that VMs use cannot be deleted, but an adopted VM may lack its own.
         ObjectVersions::Image { before: None, after: Some(image) } => {
@@ -146,12 +171,30 @@ fn host_of<'a>(view: &'a Cluster, vm: &Vm) -> Option<&'a Host> {
 fn outlook_on(view: &Cluster, vm: &Vm, host: Option<&Host>) -> Result<Vec<FenceProof>, NotProtected> {
     check_vm(view, vm)?;
     let host = host.ok_or(NotProtected::NotPlaced)?;
-    match (check_proof(view, vm, host, FenceProof::Lease), check_proof(view, vm, host, FenceProof::Bmc)) {
-        (Ok(()), Ok(())) => Ok(vec![FenceProof::Lease, FenceProof::Bmc]),
-        (Ok(()), Err(_)) => Ok(vec![FenceProof::Lease]),
-        (Err(_), Ok(())) => Ok(vec![FenceProof::Bmc]),
-        (Err(NotProtected::NoLeases), Err(cause)) | (Err(cause), Err(_)) => Err(cause),
+    let proofs = match (check_proof(view, vm, host, FenceProof::Lease), check_proof(view, vm, host, FenceProof::Bmc)) {
+        (Ok(()), Ok(())) => vec![FenceProof::Lease, FenceProof::Bmc],
+        (Ok(()), Err(_)) => vec![FenceProof::Lease],
+        (Err(_), Ok(())) => vec![FenceProof::Bmc],
+        (Err(NotProtected::NoLeases), Err(cause)) | (Err(cause), Err(_)) => return Err(cause),
+    };
+    check_images(view, vm).map(|()| proofs)
+}
+
+/// No fence waits for this. Among hosts that cannot store images, a VM is as protected as it was in their release.
+fn check_images(view: &Cluster, vm: &Vm) -> Result<(), NotProtected> {
+    for (pool, image) in view.pool_images_of(vm).filter(|_| view.records_pool_images()) {
+        let has_failed = match pool.images.get(&image.sha256) {
+            Some(ImageInPool::Stored | ImageInPool::Unsupported) => continue,
+            Some(ImageInPool::Failed { .. }) => true,
+            None => false,
+        };
+        return Err(NotProtected::ImageNotInPool {
+            image: image.name.clone(),
+            pool: pool.meta.name.clone(),
+            has_failed,
+        });
     }
+    Ok(())
 }
 
 /// Checks what depends on neither the host nor the proof.
@@ -231,6 +274,7 @@ impl NotProtected {
             Self::Stopped => "Stopped",
             Self::NotRestarted(_) => "NotRestarted",
             Self::NotPlaced => "NotPlaced",
+            Self::ImageNotInPool { .. } => "ImageNotInPool",
             Self::NoLeases => "NoLeases",
             Self::NoKeeper { .. } => "NoKeeper",
             Self::KeeperUnable { .. } => "KeeperUnable",
@@ -270,6 +314,8 @@ impl NotProtected {
             Self::Stopped => "it is protected again when it runs".into(),
             Self::NotRestarted(_) => "choose 'berth vm update --run-strategy always'".into(),
             Self::NotPlaced => "'berth vm explain' shows what it waits for".into(),
+            Self::ImageNotInPool { has_failed: false, .. } => "it is being copied there".into(),
+            Self::ImageNotInPool { pool, .. } => format!("'berth pool show {pool}' shows why the copy fails"),
             Self::NoLeases => "an operator changes that with 'berth ha settings --mode lease'".into(),
             Self::NoKeeper { .. } => "start the keeper there, or give the host a BMC".into(),
             Self::KeeperUnable { .. } => "remove the cause on the host, or give it a BMC".into(),
@@ -291,6 +337,7 @@ impl fmt::Display for NotProtected {
             Self::Stopped => f.write_str("it is stopped or paused, and would stay so"),
             Self::NotRestarted(run) => write!(f, "its run strategy {run} would not start it again"),
             Self::NotPlaced => f.write_str("it has no host yet"),
+            Self::ImageNotInPool { image, pool, .. } => write!(f, "its image {image} is not in pool {pool} yet"),
             Self::NoLeases => f.write_str("hosts are fenced only by their BMCs"),
             Self::NoKeeper { host } => write!(f, "host {host} runs no keeper"),
             Self::KeeperUnable { host, reason } => write!(f, "the keeper of host {host} cannot guard it: {reason}"),

@@ -1,5 +1,7 @@
 //! Changes to hosts and orphans.
 
+use std::sync::{Mutex, PoisonError};
+
 use berth_model::access::Right;
 use berth_state::Body;
 
@@ -29,17 +31,20 @@ impl Control {
         .await
     }
 
-    /// Removes a host to which nothing is bound.
+    /// Removes a host to which nothing is bound. Also returns what only that host had.
     pub async fn remove_host(
         &self,
         caller: &Caller,
         target: &HostTarget,
         never_returns: bool,
-    ) -> Result<Answer, Error> {
-        self.propose_change(caller, RequiredRight::ClusterWide(Right::HostRemove), |view| {
+    ) -> Result<(Answer, Vec<String>), Error> {
+        let lost = Mutex::new(Vec::new());
+        let removal = self.propose_change(caller, RequiredRight::ClusterWide(Right::HostRemove), |view| {
+            *lost.lock().unwrap_or_else(PoisonError::into_inner) = view.last_copies_on(admit::find_host(view, target)?);
             admit::remove_host(view, target, never_returns)
-        })
-        .await
+        });
+        let answer = removal.await?;
+        Ok((answer, lost.into_inner().unwrap_or_else(PoisonError::into_inner)))
     }
 
     /// Turns an orphan on a host into a VM.

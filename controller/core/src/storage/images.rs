@@ -74,12 +74,18 @@ impl MissingImages {
     }
 }
 
-/// An imported image is kept on two hosts, because disks in shared pools are useless without it.
+/// An imported image is kept on two hosts, and on one that is not cordoned: that host may be about to leave.
 fn second_copies(view: &Cluster) -> impl Iterator<Item = (HostUid, Sha256Digest)> {
     let imported = view.imported_image_names().filter_map(|name| view.images.get(name)).map(|image| image.spec);
-    imported.filter(|image| view.image_sources(image.sha256).take(2).count() == 1).filter_map(|image| {
+    imported.filter_map(|image| {
+        let sources = || view.image_sources(image.sha256);
+        let count = sources().take(2).count();
+        if count == 0 || count > 1 && sources().any(|source| !source.spec.cordoned) {
+            return None;
+        }
         let can_take = |host: &&Arc<Host>| {
             view.runs_tasks(host)
+                && (count == 1 || !host.spec.cordoned)
                 && !host.images.contains_key(&image.sha256)
                 && !is_short_of_space(host, image.virtual_size)
         };
@@ -153,8 +159,7 @@ pub(crate) fn removable_images(view: &Cluster, host: &Host) -> Vec<Sha256Digest>
     if !needs_clean_up(host) || !view.runs_tasks(host) || is_importing {
         return Vec::new();
     }
-    let (used_here, mut needed) = (view.used_images(Some(host.uid())), view.used_images(None));
-    needed.extend(view.images.values().map(|image| image.spec.sha256));
+    let (used_here, needed) = (view.used_images(Some(host.uid())), view.wanted_images());
     // Of several hosts that are short of space, the one with the lowest UID keeps its copy.
     let keeps_it = |other: &Host| other.uid() < host.uid() || !needs_clean_up(other);
     let is_removable = |image: &Sha256Digest| {

@@ -142,3 +142,29 @@ fn backup_waits_for_removal_in_its_series() {
     };
     assert_eq!(copies[0].parent, Some(world.job("first").copies[0].target.id));
 }
+
+#[test]
+fn imported_image_is_copied_off_cordoned_hosts() {
+    use berth_model::image::ImageSpec;
+    use berth_model::storage::{ImportedImage, JobResult};
+
+    let mut world = World::with_migrating_hosts();
+    let request = ImageImport { source: ImageSource::Upload { size: IMAGE_SIZE }, checksum: None, secret: None };
+    world.apply_ok(StorageCommand::ImportImage { image: new_object("new"), request, is_refresh: false }.into());
+    let result = JobResult::Imported(ImportedImage {
+        spec: ImageSpec { sha256: digest(9), virtual_size: IMAGE_SIZE },
+        source_sha256: digest(9),
+        source_size: IMAGE_SIZE,
+        source_format: "raw".into(),
+    });
+    let (job, host) = (world.job("new").meta.uid, world.job("new").host.unwrap());
+    world.apply_ok(StorageCommand::FinishJob { job, host, result }.into());
+    for host in [1, 2] {
+        report_image(&mut world, host, 9, true);
+    }
+    for (host, expected) in [(1, vec![]), (2, vec![(host_uid(3), digest(9))])] {
+        let patch = Box::new(berth_state::HostPatch { cordoned: Some(true), ..Default::default() });
+        world.apply_ok(berth_state::Body::UpdateHost { host: host_uid(host), patch, expect: Precondition::default() });
+        assert_eq!(Vec::from_iter(MissingImages::default().update(&Arc::new(world.cluster.clone()))), expected);
+    }
+}

@@ -169,6 +169,49 @@ pub(super) fn delete_disks_after_eviction(cluster: &mut Cluster, changes: &mut V
     }
 }
 
+impl Cluster {
+    /// Why a host that is not alive cannot be removed.
+    pub fn obstacle_to_removal(&self, host: &Host, never_returns: bool) -> Option<String> {
+        let uid = host.uid();
+        let placed_count = self.vms_on(uid).count();
+        let volumes = self.volumes.values().filter(|volume| volume.host == Some(uid)).count();
+        let snapshots = self
+            .storage
+            .snapshots
+            .values()
+            .filter(|snapshot| snapshot.disks.iter().any(|disk| disk.file.host == Some(uid)))
+            .count();
+        let files = host.evictions.iter().filter(|eviction| eviction.is_for_volume()).count();
+        let reason = if placed_count > 0 {
+            format!("{placed_count} VMs are placed on it")
+        } else if let Some(active) = self.active_migrations().find(|active| involves(active, uid)) {
+            format!("migration {} of VM {} has not ended", active.meta.uid, active.vm_name)
+        } else if never_returns {
+            String::new()
+        } else if host.awaiting_report_since.is_some() {
+            "it has not reported its VMs since a backup was restored".into()
+        } else if host.evictions.len() > files {
+            let vms = host.evictions.len() - files;
+            format!("it may still run {vms} VMs that were evicted from it")
+        } else if !host.orphans.is_empty() {
+            format!("it last reported {} orphans", host.orphans.len())
+        } else if self.ceph.as_ref().is_some_and(|ceph| ceph.runs_on(uid)) {
+            "it has a monitor or disks of Ceph".into()
+        } else if volumes > 0 {
+            format!("{volumes} volumes are stored on it")
+        } else if snapshots > 0 {
+            format!("{snapshots} snapshots are stored on it")
+        } else if files > 0 {
+            format!("its daemon must first remove the files of {files} volumes that were deleted")
+        } else if self.records_pool_images() && !self.images_only_on(host).is_empty() {
+            "no other host and no pool has some of its images".into()
+        } else {
+            String::new()
+        };
+        (!reason.is_empty()).then_some(reason)
+    }
+}
+
 pub(super) fn remove(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
@@ -182,40 +225,7 @@ pub(super) fn remove(
     if host.liveness == Liveness::Alive {
         return Err(Rejection::HostAlive { name, liveness: host.liveness.to_string() });
     }
-    let placed_count = cluster.vms_on(uid).count();
-    let volumes = cluster.volumes.values().filter(|volume| volume.host == Some(uid)).count();
-    let snapshots = cluster
-        .storage
-        .snapshots
-        .values()
-        .filter(|snapshot| snapshot.disks.iter().any(|disk| disk.file.host == Some(uid)))
-        .count();
-    let files = host.evictions.iter().filter(|eviction| eviction.is_for_volume()).count();
-    let reason = if placed_count > 0 {
-        format!("{placed_count} VMs are placed on it")
-    } else if let Some(active) = cluster.active_migrations().find(|active| involves(active, uid)) {
-        format!("migration {} of VM {} has not ended", active.meta.uid, active.vm_name)
-    } else if never_returns {
-        String::new()
-    } else if host.awaiting_report_since.is_some() {
-        "it has not reported its VMs since a backup was restored".into()
-    } else if host.evictions.len() > files {
-        let vms = host.evictions.len() - files;
-        format!("it may still run {vms} VMs that were evicted from it")
-    } else if !host.orphans.is_empty() {
-        format!("it last reported {} orphans", host.orphans.len())
-    } else if cluster.ceph.as_ref().is_some_and(|ceph| ceph.runs_on(uid)) {
-        "it has a monitor or disks of Ceph".into()
-    } else if volumes > 0 {
-        format!("{volumes} volumes are stored on it")
-    } else if snapshots > 0 {
-        format!("{snapshots} snapshots are stored on it")
-    } else if files > 0 {
-        format!("its daemon must first remove the files of {files} volumes that were deleted")
-    } else {
-        String::new()
-    };
-    if !reason.is_empty() {
+    if let Some(reason) = cluster.obstacle_to_removal(&host, never_returns) {
         return Err(Rejection::HostInUse { name, reason });
     }
     let remembered: Vec<_> = cluster.orphan_placements_on(uid).map(|eviction| eviction.vm).collect();

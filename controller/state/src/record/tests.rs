@@ -9,6 +9,7 @@ mod guest_clusters;
 mod kube;
 mod migration;
 mod network;
+mod pool_images;
 mod rbd;
 pub(super) mod samples;
 mod storage;

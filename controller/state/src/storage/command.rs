@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use berth_model::access::Right;
-use berth_model::image::Image;
+use berth_model::image::{Image, Sha256Digest};
 use berth_model::storage::{
-    ImageImport, JobAction, JobResult, PoolOnHost, PoolSpec, Provenance, SecretRef, StorageClassSpec,
+    ImageImport, ImageInPool, JobAction, JobResult, PoolOnHost, PoolSpec, Provenance, SecretRef, StorageClassSpec,
 };
 use berth_model::vm::VmSpec;
 use berth_model::volume::VolumeSpec;
@@ -220,6 +220,11 @@ pub enum StorageCommand {
         disks: Vec<PresentDisk>,
     },
     Backup(Box<BackupCommand>),
+    /// The leader has found this out about the copies of images in a pool. None: no disk needs the image any more.
+    NotePoolImages {
+        pool: Uid,
+        images: Vec<(Sha256Digest, Option<ImageInPool>)>,
+    },
 }
 
 impl StorageCommand {
@@ -247,6 +252,7 @@ impl StorageCommand {
             Self::FinishJob { .. } => "FinishJob",
             Self::NoteDamage { .. } => "NoteDamage",
             Self::AdoptDisks { .. } => "AdoptDisks",
+            Self::NotePoolImages { .. } => "NotePoolImages",
             Self::Backup(command) => command.name(),
         }
     }
@@ -281,7 +287,11 @@ impl StorageCommand {
         };
         Some(match self {
             Self::Backup(command) => command.required_rights(cluster, actor)?,
-            Self::NotePools { .. } | Self::FinishJob { .. } | Self::NoteDamage { .. } | Self::AdoptDisks { .. } => {
+            Self::NotePools { .. }
+            | Self::NotePoolImages { .. }
+            | Self::FinishJob { .. }
+            | Self::NoteDamage { .. }
+            | Self::AdoptDisks { .. } => {
                 return None;
             }
             Self::CreatePool { spec, .. } => with_secret(Right::ClusterUpdate, spec.kind.secret()),

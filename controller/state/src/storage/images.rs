@@ -57,6 +57,13 @@ impl Cluster {
         })
     }
 
+    /// Images whose last copy must stay: they have a name or are used. Visits all objects.
+    pub fn wanted_images(&self) -> BTreeSet<Sha256Digest> {
+        let mut wanted = self.used_images(None);
+        wanted.extend(self.images.values().map(|image| image.spec.sha256));
+        wanted
+    }
+
     /// Images that anything on this host uses; without a host: anything in the cluster. Visits all objects.
     pub fn used_images(&self, host: Option<HostUid>) -> BTreeSet<Sha256Digest> {
         let is_on_host = |place: Option<HostUid>| host.is_none() || place == host;

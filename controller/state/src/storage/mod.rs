@@ -4,6 +4,8 @@ mod backup;
 mod capacity;
 mod command;
 mod images;
+mod last_copies;
+mod pool_images;
 mod private_images;
 
 use std::borrow::Cow;
@@ -20,6 +22,7 @@ use imbl::{OrdMap, OrdSet};
 
 pub use backup::{BackupCommand, BackupRef, Recreation, SavedBackup, SavedNetwork, SavedVm, SavedVolume};
 pub use command::{BootContent, BootDisk, NewObject, PresentDisk, SnapshotSource, StorageCommand, VolumeContent};
+pub use pool_images::{ImageNeed, PoolImageNeeds};
 
 use crate::cluster::{Cluster, iter_by_name};
 use crate::digest::DigestTag;

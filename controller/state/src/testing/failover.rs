@@ -1,11 +1,13 @@
 //! Protected VMs, keepers and fences for tests.
 
+use std::sync::Arc;
+
 use berth_model::failover::{
     FailoverMode, FailoverReport, FailoverSettings, FenceProof, HostFailover, KeeperStatus, Protection,
 };
 use berth_model::session::Report;
-use berth_model::storage::PoolOnHost;
-use berth_model::testing::{host_uid, name, vm_spec, vm_uid};
+use berth_model::storage::{ImageInPool, PoolOnHost};
+use berth_model::testing::{digest, host_uid, name, vm_spec, vm_uid};
 use berth_model::{Bytes, VmUid};
 
 use super::storage::new_object;
@@ -19,7 +21,7 @@ pub fn configure_failover(settings: FailoverSettings) -> Body {
 }
 
 impl World {
-    /// Like [`World::with_migrating_hosts`], with direct I/O, idle keepers, and failover by lease.
+    /// Like [`World::with_migrating_hosts`], with direct I/O, the image in `nfs`, idle keepers, and failover by lease.
     pub fn with_failover() -> Self {
         let mut world = Self::with_migrating_hosts();
         for number in 1..=3 {
@@ -33,6 +35,10 @@ impl World {
             world.apply_ok(StorageCommand::NotePools { host, pools }.into());
             world.report_keeper(number, KeeperStatus::Idle);
         }
+        // Without a command, whose revision would change the frozen records that are made from this state.
+        let nfs = world.cluster.storage.pools.get_mut(&name("nfs")).expect("the pool was created");
+        Arc::make_mut(nfs).images.insert(digest(1), ImageInPool::Stored);
+        world.cluster.digest_sum = world.cluster.recompute_digest();
         world.apply_ok(configure_failover(FailoverSettings {
             mode: FailoverMode::Lease,
             ..FailoverSettings::default()

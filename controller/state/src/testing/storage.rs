@@ -3,10 +3,10 @@
 use berth_model::host::StoragePool;
 use berth_model::placement::Selector;
 use berth_model::storage::{
-    BackupSchedule, CopiedDisk, CopyMethod, Job, JobAction, JobResult, PoolCapabilities, PoolKind, PoolOnHost,
-    PoolSpec, Provenance, Retention, SnapshotConsistency,
+    BackupSchedule, CopiedDisk, CopyMethod, ImageInPool, Job, JobAction, JobResult, PoolCapabilities, PoolKind,
+    PoolOnHost, PoolSpec, Provenance, Retention, SnapshotConsistency,
 };
-use berth_model::testing::{MachineShape, empty_volume_spec, host_uid, name, volume_uid};
+use berth_model::testing::{MachineShape, digest, empty_volume_spec, host_uid, name, volume_uid};
 use berth_model::{Bytes, Millis, Name, Uid, VolumeUid};
 
 use super::World;
@@ -121,6 +121,12 @@ impl World {
         };
         let pools = self.cluster.pools().map(|pool| (pool.meta.uid, state(&pool.spec.kind))).collect();
         self.apply_ok(StorageCommand::NotePools { host: host_uid(number.into()), pools }.into());
+    }
+
+    /// The leader has found this out about the image of all VMs in the pool `nfs`.
+    pub fn note_image_in_nfs(&mut self, state: Option<ImageInPool>) {
+        let (pool, images) = (new_object("nfs").uid, vec![(digest(1), state)]);
+        self.apply_ok(StorageCommand::NotePoolImages { pool, images }.into());
     }
 
     pub fn job(&self, uid: &str) -> &Job {

@@ -4,10 +4,12 @@
 
 mod block;
 mod directory;
+mod image_files;
 mod lvm;
 mod nfs;
 pub mod rbd;
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::fs::File;
 use std::io::Read as _;
@@ -15,8 +17,10 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use berth_model::host::StoragePool;
+use berth_model::image::Sha256Digest;
 use berth_model::storage::{DiskFile, DiskLocation, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef};
-use berth_model::{Bytes, Uid};
+use berth_model::{Bytes, Revision, Uid};
 use berth_rbd::Connections;
 
 use crate::StorageError;
@@ -27,6 +31,7 @@ use crate::notes::Notes;
 use crate::overlay::DiskDirectory;
 use block::BlockPool;
 use directory::{CapabilityCache, DirectoryPool};
+use image_files::ImageFiles;
 use lvm::ThinPool;
 use rbd::CephPool;
 
@@ -74,6 +79,32 @@ pub trait Pool: Debug + Send + Sync {
     fn remove(&self, file: &DiskFile) -> Result<(), StorageError>;
 }
 
+/// The copies of images in a shared pool (decision 30). Hosts use them at the same time and without a lock. Calls block.
+pub trait ImageCopies: Debug {
+    fn space(&self) -> Result<StoragePool, StorageError>;
+
+    /// Keeps removals of earlier revisions from taking the copy, if there is one.
+    fn claim(&self, image: Sha256Digest, revision: Revision) -> Result<(), StorageError>;
+
+    /// Of the file; `None` unless the pool has a complete copy.
+    fn length(&self, image: Sha256Digest) -> Result<Option<u64>, StorageError>;
+
+    /// Adds or replaces a copy, which counts as claimed.
+    fn store(
+        &self,
+        image: Sha256Digest,
+        revision: Revision,
+        source: &File,
+        monitor: &Monitor,
+    ) -> Result<(), StorageError>;
+
+    /// Fills an empty file. The caller verifies its digest.
+    fn load(&self, image: Sha256Digest, target: &File, monitor: &Monitor) -> Result<(), StorageError>;
+
+    /// Spares what was claimed after `revision`, and what a disk is based on: a restored cluster does not know all disks.
+    fn remove_others(&self, keep: &BTreeSet<Sha256Digest>, revision: Revision) -> Result<(), StorageError>;
+}
+
 /// A disk whose blocks are to be shared.
 #[derive(Clone, Copy, Debug)]
 pub struct CloneSource<'a> {
@@ -114,6 +145,17 @@ impl Pools {
 
     pub fn open(&self, pool: &PoolRef) -> Result<Box<dyn Pool>, StorageError> {
         self.probe(&PoolProbe::of(pool.clone()))
+    }
+
+    pub fn image_copies(&self, pool: &PoolRef) -> Result<Box<dyn ImageCopies>, StorageError> {
+        if !pool.kind.stores_images() {
+            return Err(StorageError::Pool(format!("pool {} stores no images", pool.name)));
+        }
+        let opened = self.open(pool)?;
+        Ok(match opened.as_ceph() {
+            Some(_) => Box::new(self.ceph(pool.uid)?),
+            None => Box::new(ImageFiles::new(opened, pool.uid)),
+        })
     }
 
     /// Opens a pool, and first writes its marker or checks a proof if the request says so.
@@ -169,4 +211,8 @@ fn write_image(image: Option<&BaseImage>, device: &Path, monitor: &Monitor) -> R
     use crate::qemu_img::{convert, device_options, file_options};
     let Some(image) = image else { return Ok(()) };
     convert(&file_options(&image.path, image.format, None), &device_options(device), true, image.virtual_size, monitor)
+}
+
+fn no_copy_error(image: Sha256Digest) -> StorageError {
+    StorageError::Pool(format!("the pool has no copy of image {image}"))
 }

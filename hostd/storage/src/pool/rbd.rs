@@ -5,6 +5,7 @@
 
 mod base;
 mod clients;
+mod image_objects;
 mod state;
 
 use std::path::PathBuf;

@@ -79,6 +79,13 @@ fn tasks_round_trip() {
         mode,
         copies: vec![copy.clone()],
     });
+    let revision = Revision(8);
+    let in_pool = [
+        PoolImageWork::Store { digest: DIGEST, revision, from: Some(from.clone()) },
+        PoolImageWork::Fetch(DIGEST),
+        PoolImageWork::RemoveOthers { keep: [DIGEST].into(), revision },
+    ]
+    .map(|work| Work::PoolImages { pool: disks[2].pool.clone(), work });
     let others = [
         Work::FetchImage { digest: DIGEST, from },
         Work::RemoveImages(vec![DIGEST]),
@@ -87,7 +94,7 @@ fn tasks_round_trip() {
         Work::Export(disks[6].clone()),
         Work::Verify { disks: vec![disks[6].clone()], bandwidth: Some(Bytes(3)) },
     ];
-    for work in imports.into_iter().chain(copies).chain(others) {
+    for work in imports.into_iter().chain(copies).chain(in_pool).chain(others) {
         let task = Task {
             id: Uid::from_bits(7),
             work,

@@ -14,6 +14,21 @@ wait_until sh -c 'berth pool show nfs --output json | grep fileSystem'
 berth volume move data --class nfs
 guest_still_writes
 
+step 'a pool gives an image back to its hosts'
+{ head -c 510 /dev/urandom; printf '\125\252'; head -c 1048064 /dev/urandom; } > small.raw
+small=$(sha256sum small.raw | cut -d ' ' -f 1)
+berth image create small --file small.raw
+berth volume create on-small --image small --size 16MiB --class nfs
+wait_until sh -c "cmp small.raw /mnt/nfs/.berth-images-*/$small.*"
+rm "/var/lib/berth/images/$small"
+wait_until cmp small.raw "/var/lib/berth/images/$small"
+# A confined QEMU opens the file that came back.
+berth vm disk attach db on-small
+guest_still_writes
+berth vm disk detach db on-small
+berth volume delete on-small
+wait_until sh -c '! ls -d /mnt/nfs/.berth-images-*'
+
 step 'thin volumes stay thin'
 # The pool is smaller than one of the volumes.
 truncate -s 200M lvm.img

@@ -43,6 +43,7 @@ berth vm create db --image tiny --cpus 1 --memory 128MiB --performance standard 
 check_runs_as_on_a_server db
 wait_until sh -c 'berth host show h1 --output json | grep Armed'
 expect 'slots in Ceph' 1 "$(rados -p vms ls | grep -c berth-witness)"
+wait_until sh -c 'rados -p vms ls | grep -E "^berth-file-.*-[0-9a-f]{64}$"'
 
 step 'jobs on a volume in Ceph'
 berth pool create vault --kind backup-directory --path /srv/vault

@@ -95,6 +95,9 @@ impl World {
         if let Some(job) = state.running_jobs().next() {
             return Some(format!("the job {} to {} is running", job.meta.uid, job.description));
         }
+        if let Some(pool) = self.find_unsettled_pool() {
+            return Some(pool);
+        }
         if let Some(object) = state.network_objects.values().find(|object| !object.is_ready()) {
             return Some(format!("policy {} is not ready: {}", object.meta.name, object.observed.message));
         }
@@ -139,6 +142,7 @@ impl World {
     /// Checks what is too costly to check every second, in a cluster that has been stable for long.
     pub(crate) fn check_disks_and_directories(&mut self) {
         self.check_all_data();
+        self.check_pools_are_complete();
         if let Some(leftover) = self.find_leftover_file() {
             self.checker.record_violation("the cluster converges", format_args!("{leftover}"));
         }

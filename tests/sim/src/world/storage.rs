@@ -5,14 +5,16 @@
 mod calls;
 mod data;
 mod migration;
+mod pool_images;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_host::step::{DiskLocations, Step};
+use berth_model::image::Sha256Digest;
 use berth_model::storage::{DiskLocation, DiskOwner, Pool};
 use berth_model::vm::DomainState;
-use berth_model::{Name, Uid, VmUid, VolumeUid};
+use berth_model::{Name, Revision, Uid, VmUid, VolumeUid};
 
 pub(crate) use calls::Transmission;
 use data::{Content, Expectations};
@@ -56,6 +58,8 @@ struct File {
     /// Whether a task has completed it. Only this tells a later attempt that the work is done.
     has_record: bool,
     owner: Option<DiskOwner>,
+    /// The image below it. Not known for every local file.
+    image: Option<Sha256Digest>,
     /// Of a backup.
     is_damaged: bool,
 }
@@ -76,6 +80,8 @@ pub(super) struct Storage {
     released_disks: BTreeMap<(usize, VmUid), BTreeMap<VolumeUid, OpenDisk>>,
     /// The value that was last written into each shared directory.
     proofs: BTreeMap<Name, Uid>,
+    /// The copies of images in shared pools, each with the revision of its last claim.
+    pool_images: BTreeMap<(Name, Sha256Digest), Revision>,
     /// Hosts that have an empty directory where the shared ones should be.
     unmounted: BTreeSet<usize>,
     expectations: Expectations,
@@ -124,7 +130,7 @@ impl World {
                 self.check_only_writer(&file, format_args!("{vm} on host {host}"));
             }
             if location.is_none_or(|location| location.file.is_created_on_use) {
-                self.storage.files.entry(file.clone()).or_default();
+                self.storage.files.entry(file.clone()).or_default().image = location.and_then(|at| at.file.image);
             }
             self.check_content(volume, &file);
             self.storage.open_disks.entry((host, vm)).or_default().insert(volume, OpenDisk { file, is_read_only });

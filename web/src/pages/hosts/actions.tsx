@@ -214,13 +214,13 @@ function RemoveHost({ host, onClose }: Props) {
       after={() => navigate("/hosts")}
       loses={[
         "Its labels, location and taints.",
-        values.neverReturns && "The data of all volumes that are stored on it.",
+        values.neverReturns && "The volumes, snapshots and images that only it has.",
       ]}
       onClose={onClose}
     >
       <CheckField
         label="It will never return"
-        hint="Then its volumes, orphans and evictions do not prevent the removal."
+        hint="Then its volumes, images, orphans and evictions do not prevent the removal."
         {...bind("neverReturns")}
       />
     </ConfirmChange>

@@ -41,6 +41,7 @@ export function PoolBadge({ pool }: { pool: StoragePool }) {
   if (pool.health.startsWith("HEALTH_ERR")) return <Badge tone="bad">Ceph error</Badge>;
   if (pool.health.startsWith("HEALTH_WARN")) return <Badge tone="warn">Ceph warning</Badge>;
   if (pool.withheld) return <Badge tone="warn">Only read</Badge>;
+  if (pool.readyHosts > 0 && pool.missingImages.length > 0) return <Badge tone="warn">Lacks images</Badge>;
   return pool.readyHosts > 0 ? (
     <Badge tone="good">On {plural(pool.readyHosts, "host")}</Badge>
   ) : (

@@ -146,3 +146,45 @@ fn find_host_checks_name_and_uid() {
     let body = remove_host(&view(), &target_h1(), true).unwrap();
     assert_eq!(body, Body::RemoveHost { host: host_uid(1), never_returns: true, expect: Precondition::default() });
 }
+
+#[test]
+fn removal_names_the_last_copies() {
+    use berth_model::storage::ImageInPool;
+    use berth_model::testing::{MachineShape, vm_spec};
+    use berth_state::testing::World;
+
+    let refusal = |world: &World| remove_host(&world.cluster, &target_h1(), false).err().map(|error| error.message);
+    let removal =
+        |never_returns| Body::RemoveHost { host: host_uid(1), never_returns, expect: Precondition::default() };
+    for version in [1, 3, 4] {
+        let mut world = World::with_version(version);
+        world.add_host(1, MachineShape::with_cores(8).inventory());
+        world.add_vm(1, vm_spec(1, berth_model::Bytes::mib(64)));
+        world.set_liveness(host_uid(1), Liveness::Lost);
+        let message = refusal(&world).unwrap();
+        assert!(message.ends_with("the last copy of image tiny (needed by VM vm-1 of project default)"), "{message}");
+        assert_eq!(remove_host(&world.cluster, &target_h1(), true).unwrap(), removal(true));
+        assert_eq!(world.clone().apply(removal(false)).is_err(), version == 4, "old logs replay as they did");
+        world.add_host(2, MachineShape::with_cores(8).inventory());
+        assert_eq!(refusal(&world), None);
+    }
+
+    let mut world = World::with_pools();
+    for host in [1, 2] {
+        world.set_liveness(host_uid(host), Liveness::Lost);
+    }
+    world.apply_ok(Body::RemoveHost { host: host_uid(2), never_returns: false, expect: Precondition::default() });
+    assert!(refusal(&world).unwrap().ends_with("the last copy of image tiny"));
+    world.note_image_in_nfs(Some(ImageInPool::Stored));
+    assert_eq!(refusal(&world), None);
+
+    let mut world = World::with_failover();
+    world.add_protected_vm(1, berth_model::failover::Protection::Off, "fast", 1);
+    let vm = world.add_vm(2, vm_spec(1, berth_model::Bytes::mib(64)));
+    world.assign(vm, host_uid(1), world.free_threads(vm, host_uid(1)), 0);
+    world.set_liveness(host_uid(1), Liveness::Lost);
+    world.apply_ok(Body::ConfirmDead { host: host_uid(1), expect: Precondition::default() });
+    let expected = "host \"h1\" cannot be removed: it may still run 2 VMs that were evicted from it; it has the last copy of \
+                    volume vm/vm-1 of project default, the former boot disk of VM vm-2 of project default";
+    assert_eq!(refusal(&world).unwrap(), expected);
+}

@@ -90,6 +90,9 @@ fn condition_names_the_cause_and_a_remedy() {
         spec.mobility.protection = Protection::Disposable;
         world.add_vm(1, spec);
     });
+    for state in [None, Some(ImageInPool::Failed { reason: "it is full".into() }), Some(ImageInPool::Unsupported)] {
+        show(on_nfs(), &|world| world.note_image_in_nfs(state.clone()));
+    }
     let mut bmc_only = on_nfs();
     set_mode(&mut bmc_only, FailoverMode::Bmc);
     bmc_only.arm(1);
@@ -114,6 +117,9 @@ False AwaitsKeeper: the keeper of host h1 has not confirmed that it guards it; t
 'berth ha status'
 False NoWitness: its pool san has no witness LUN; set one with 'berth pool update san --witness LUN'
 False NotPlaced: it has no host yet; 'berth vm explain' shows what it waits for
+False ImageNotInPool: its image tiny is not in pool nfs yet; it is being copied there
+False ImageNotInPool: its image tiny is not in pool nfs yet; 'berth pool show nfs' shows why the copy fails
+True Lease: it fails over when its host's lease ends, if another host has image tiny; upgrade a host, so that pool nfs gets it
 False NoBmc: host h1 has no BMC; set one with 'berth host bmc set h1'
 False BmcUnverified: the BMC of host h1 is not verified; 'berth host show h1' shows the last check
 ";
@@ -142,6 +148,8 @@ fn watches_see_each_change_of_the_condition() {
     assert_eq!(reasons_after(&|world| world.arm(1)), "Lease");
     assert_eq!(reasons_after(&|world| suspend(world, Some(Millis::seconds(60)))), "Suspended");
     assert_eq!(reasons_after(&|world| suspend(world, None)), "Lease");
+    assert_eq!(reasons_after(&|world| world.note_image_in_nfs(None)), "ImageNotInPool");
+    assert_eq!(reasons_after(&|world| world.note_image_in_nfs(Some(ImageInPool::Stored))), "Lease");
     let other_order = |world: &mut World| {
         let lease = Millis::seconds(60);
         world.apply_ok(configure_failover(FailoverSettings { lease, ..world.cluster.failover_settings() }));

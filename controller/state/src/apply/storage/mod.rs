@@ -56,6 +56,7 @@ fn dispatch(cluster: &mut Cluster, changes: &mut Vec<Change>, command: &StorageC
         }
         StorageCommand::DeletePool { name, expect } => pool::delete(cluster, changes, name, *expect),
         StorageCommand::NotePools { host, pools } => pool::store_probes(cluster, changes, *host, pools),
+        StorageCommand::NotePoolImages { pool, images } => pool::store_images(cluster, changes, *pool, images),
         StorageCommand::CreateClass { class, spec } => pool::create_class(cluster, changes, class, spec),
         StorageCommand::SetDefaultClass { name, is_default, expect } => {
             pool::set_default_class(cluster, changes, name, *is_default, *expect)

@@ -1,6 +1,11 @@
 //! Commands about pools and storage classes.
 
-use berth_model::storage::{Pool, PoolBackups, PoolKind, PoolOnHost, PoolSpec, StorageClass, StorageClassSpec};
+use std::collections::BTreeMap;
+
+use berth_model::image::Sha256Digest;
+use berth_model::storage::{
+    ImageInPool, Pool, PoolBackups, PoolKind, PoolOnHost, PoolSpec, StorageClass, StorageClassSpec,
+};
 use berth_model::{Bytes, HostUid, Name, Uid};
 
 use super::{check_revision, not_found, refused};
@@ -73,6 +78,7 @@ pub(super) fn create(
         is_initialised: false,
         witness_lun: None,
         backups: PoolBackups::default(),
+        images: BTreeMap::new(),
     };
     check_exclusive(cluster, &pool)?;
     cluster.set_pool(changes, &new.name, Some(pool));
@@ -175,6 +181,27 @@ pub(super) fn store_probes(
         cluster.pools().filter(|pool| !pool.is_initialised && is_ready(pool)).cloned().collect();
     for pool in initialised {
         cluster.set_pool(changes, &pool.meta.name.clone(), Some(Pool { is_initialised: true, ..pool }));
+    }
+    Ok(Outcome::Done)
+}
+
+/// By UID, because a later pool of the same name has other files.
+pub(super) fn store_images(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    uid: Uid,
+    images: &[(Sha256Digest, Option<ImageInPool>)],
+) -> Result<Outcome, Rejection> {
+    let before = cluster.pools().find(|pool| pool.meta.uid == uid).ok_or_else(|| not_found("pool", uid))?;
+    let mut pool = before.clone();
+    for (digest, state) in images {
+        match state {
+            Some(state) => pool.images.insert(*digest, state.clone()),
+            None => pool.images.remove(digest),
+        };
+    }
+    if pool != *before {
+        cluster.set_pool(changes, &pool.meta.name.clone(), Some(pool));
     }
     Ok(Outcome::Done)
 }

@@ -140,7 +140,7 @@ fn removed_identity_loses_its_certificates() {
     let mut world = world_with_accounts([]);
     let uid = world.add_host(1, MachineShape::with_cores(2).inventory());
     world.set_liveness(uid, Liveness::Lost);
-    world.apply_ok(Body::RemoveHost { host: uid, never_returns: false, expect: ANY_REVISION });
+    world.apply_ok(Body::RemoveHost { host: uid, never_returns: true, expect: ANY_REVISION });
     assert!(valid_from_epoch(&world.cluster, &host_actor("h1")).is_some());
 
     let account_token = create_token(&world, "ci", TokenPurpose::Account { account: name("bo") });

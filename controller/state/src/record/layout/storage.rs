@@ -30,6 +30,7 @@ stored_enum! {
         Ready { space: StoragePool, capabilities: PoolCapabilities, devices: Vec<(String, Bytes)> },
         Unavailable { reason: String },
     }
+    ImageInPool = model::storage::ImageInPool { Stored, Failed { reason: String }, Unsupported }
     CopyMethod = model::storage::CopyMethod { Blank, Overlay, Reflink, FullCopy, Incremental }
     ImageSource = model::storage::ImageSource {
         Urls(urls: Vec<String>), Registry(reference: String), Upload { size: Bytes },
@@ -87,6 +88,7 @@ stored_enum! {
         #[since(3)] AdoptDisks { disks: Vec<PresentDisk> },
         #[since(3)] Backup(command: Box<BackupCommand>),
         #[since(3)] SetMonitors { name: Name, monitors: Vec<String>, expect: Precondition },
+        #[since(4)] NotePoolImages { pool: Uid, images: Vec<(Sha256Digest, Option<ImageInPool>)> },
     }
 }
 
@@ -98,6 +100,7 @@ stored_struct! {
         meta: Meta, spec: PoolSpec, is_initialised: bool;
         #[tag(1013, since = 3)] witness_lun: Option<String>,
         #[tag(1015, since = 3)] backups: PoolBackups,
+        #[tag(1520, since = 4)] images: BTreeMap<Sha256Digest, ImageInPool>,
     }
     PoolCapabilities = model::storage::PoolCapabilities {
         file_system: String, reflink: bool, thin: bool, direct_io: bool;

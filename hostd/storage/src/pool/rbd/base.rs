@@ -15,7 +15,7 @@ use crate::images::BaseImage;
 use crate::monitor::Monitor;
 use crate::qemu_img::{convert, file_options};
 
-const BASE_PREFIX: &str = "berth-image-";
+pub(super) const BASE_PREFIX: &str = "berth-image-";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Its creator opens an image well within this time. One that nobody has open for longer was left by a crash.
 const ABANDONED_AFTER: Duration = Duration::from_secs(10);

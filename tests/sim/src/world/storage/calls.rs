@@ -118,7 +118,7 @@ impl World {
         file.host.is_some() || self.has_share(host, &file.pool)
     }
 
-    fn has_share(&self, host: usize, pool: &Name) -> bool {
+    pub(super) fn has_share(&self, host: usize, pool: &Name) -> bool {
         !self.storage.unmounted.contains(&host) && !self.is_pool_cut(host, pool)
     }
 

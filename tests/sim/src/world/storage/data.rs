@@ -118,6 +118,7 @@ impl World {
                 }
             }
             self.give_up_deleted_disk(member, &change.object);
+            self.check_pool_images_after(member, &change.object);
             let ObjectVersions::Job { before, after: Some(job) } = &change.object else { continue };
             match &job.end {
                 None if before.is_none() => {

@@ -132,6 +132,7 @@ impl World {
             Work::Copy { vm, mode, copies } if running.is_empty() => self.start_copies(host, &task, *vm, *mode, copies),
             Work::Copy { vm, mode, copies } => self.end_copies(host, &task, (*vm, *mode), copies, &running),
             Work::Delete(location) => self.delete_file(host, &FileKey::of(location, host)),
+            Work::PoolImages { pool, work } => Attempt::Ended(self.work_on_pool_images(host, &pool.name, work)),
             Work::SaveFirmware { .. } if self.is_unlucky(host) => failed("libvirt does not answer"),
             // Every host has the one image that VMs use, and reports it a moment after its start.
             Work::SaveFirmware { .. } | Work::FetchImage { .. } | Work::RemoveImages(_) => {
@@ -155,7 +156,7 @@ impl World {
     }
 
     /// Whether an operation fails for a reason that the simulation does not model, such as a full pool.
-    fn is_unlucky(&mut self, host: usize) -> bool {
+    pub(super) fn is_unlucky(&mut self, host: usize) -> bool {
         self.has_random_failures()
             && self.side_rng.chance(if self.hosts[host].failing_step_faults > 0 { 40 } else { 5 })
     }
@@ -210,7 +211,9 @@ impl World {
         }
         for (copy, RunningCopy { target, .. }) in copies.iter().zip(&running) {
             self.check_only_writer(target, format_args!("task {} on host {host}", task.id));
-            self.storage.files.insert(target.clone(), File { owner: copy.owner, ..File::default() });
+            self.storage
+                .files
+                .insert(target.clone(), File { owner: copy.owner, image: copy.target.file.image, ..File::default() });
         }
         self.hosts[host].tasks.get_mut(&task.id).expect("it is running").copies = running;
         let slowdown = if self.hosts[host].slow_disk_faults > 0 { 4 } else { 1 };

@@ -1,0 +1,73 @@
+//! What only one host has (invariant: Last copies are named).
+
+use std::collections::BTreeSet;
+
+use berth_model::VolumeUid;
+use berth_model::host::Host;
+use berth_model::image::{ImageOnHost, Sha256Digest};
+use berth_model::vm::Vm;
+
+use crate::Cluster;
+
+impl Cluster {
+    /// Everything that the cluster would lose with this host, each as users name it. Visits all objects.
+    pub fn last_copies_on(&self, host: &Host) -> Vec<String> {
+        let here = Some(host.uid());
+        let volumes = self.volumes.values().filter(|volume| volume.host == here);
+        let volumes =
+            volumes.map(|volume| format!("volume {} of project {}", self.volume_label(volume), volume.meta.project));
+        let snapshots = self.storage.snapshots.values();
+        let snapshots = snapshots
+            .filter(|snapshot| snapshot.disks.iter().any(|disk| disk.file.host == here))
+            .map(|snapshot| format!("snapshot {} of project {}", snapshot.meta.name, snapshot.meta.project));
+        let boot_disks = self
+            .vms_with_disk_left_on(host)
+            .map(|vm| format!("the former boot disk of VM {} of project {}", vm.meta.name, vm.meta.project));
+        let orphans = host.orphans.iter().map(|orphan| format!("the local disks of orphan {}", orphan.vm));
+        let images = self.images_only_on(host).into_iter().map(|image| self.describe_image(image));
+        images.chain(volumes).chain(snapshots).chain(boot_disks).chain(orphans).collect()
+    }
+
+    /// The VMs that were evicted from this host, and get a new boot disk on any other.
+    pub fn vms_with_disk_left_on<'a>(&'a self, host: &'a Host) -> impl Iterator<Item = &'a Vm> {
+        let evictions = host.evictions.iter().filter(|eviction| !eviction.with_disk);
+        let without_record = evictions.filter(|eviction| !self.volumes.contains_key(&VolumeUid(eviction.vm.0)));
+        without_record.filter_map(|eviction| self.vms.get(&eviction.vm)).map(AsRef::as_ref)
+    }
+
+    /// The images with a name or a user that no other host has, alive or not, and no pool that could give them back.
+    pub(crate) fn images_only_on(&self, host: &Host) -> BTreeSet<Sha256Digest> {
+        let is_last = |image: &Sha256Digest| {
+            self.storage.index.hosts_by_image.get(image).is_some_and(|hosts| hosts.len() == 1)
+                && !self.pools().any(|pool| pool.has_image(*image))
+        };
+        let verified = host.images.iter().filter(|(_, state)| matches!(state, ImageOnHost::Verified { .. }));
+        let mut last: BTreeSet<_> = verified.map(|(image, _)| *image).filter(is_last).collect();
+        if !last.is_empty() {
+            let wanted = self.wanted_images();
+            last.retain(|image| wanted.contains(image));
+        }
+        last
+    }
+
+    /// With one of the disks that are useless without it. Its name may be gone, or stand for another file by now.
+    fn describe_image(&self, digest: Sha256Digest) -> String {
+        let named = self.images.values().find(|image| image.spec.sha256 == digest);
+        let name = named.map_or_else(|| digest.to_string(), |image| image.meta.name.to_string());
+        let vms = self.vms.values().filter(|vm| self.required_images(vm).any(|image| image.sha256 == digest));
+        let volumes = self.volumes.values().filter(|volume| {
+            volume.holder.is_none() && volume.required_image().is_some_and(|image| image.sha256 == digest)
+        });
+        let snapshots = self.storage.snapshots.values();
+        let snapshots = snapshots.filter(|snapshot| snapshot.disks.iter().any(|disk| disk.file.image == Some(digest)));
+        let mut users = (vms.map(|vm| ("VM", &vm.meta)))
+            .chain(volumes.map(|volume| ("volume", &volume.meta)))
+            .chain(snapshots.map(|snapshot| ("snapshot", &snapshot.meta)));
+        let Some((kind, first)) = users.next() else { return format!("image {name}") };
+        let others = match users.count() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        format!("image {name} (needed by {kind} {} of project {}{others})", first.name, first.project)
+    }
+}
