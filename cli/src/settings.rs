@@ -172,10 +172,14 @@ impl Settings {
                 }
                 source = cause.source();
             }
-            failure.denied(code).hint("use `ca`, `cert` and `key` that were issued for this cluster")
+            let hint = "use `ca`, `cert` and `key` that were issued for this cluster";
+            failure.denied(code).hint(if code == "BE-4002" { format!("{hint}; {LOGIN_HINT}") } else { hint.into() })
         })
     }
 }
+
+pub(crate) const LOGIN_HINT: &str = "if the certificate has expired, log in again: with 'berth login --sso', or with a \
+     token from 'berth account invite NAME', or from 'berth-controller invite-admin' as root on a controller";
 
 /// Path of the configuration file in use: the user's own, or else that of the first operator.
 pub(crate) fn config_path(global: &Global) -> Result<PathBuf, Failure> {

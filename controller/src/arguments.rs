@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use crate::formation::{Init, Join, Renew};
+use crate::formation::{Init, InviteAdmin, Join, Renew};
 use crate::restore::{ForceNewCluster, Restore};
 
 /// Exit code for an invalid configuration (`EX_USAGE` in sysexits.h).
@@ -37,6 +37,7 @@ pub enum Command {
     Init(Init),
     Join(Join),
     Renew(Renew),
+    InviteAdmin(InviteAdmin),
     Restore(Restore),
     ForceNewCluster(ForceNewCluster),
     RunUpdate(berth_update::updater::RunUpdate),
@@ -49,6 +50,7 @@ impl Command {
             Self::Init(init) => init.run(),
             Self::Join(join) => join.run(),
             Self::Renew(renew) => renew.run(),
+            Self::InviteAdmin(invite) => invite.run(),
             Self::Restore(restore) => restore.run(),
             Self::ForceNewCluster(force) => force.run(),
             Self::RunUpdate(update) => update.run("berth-controller.service"),

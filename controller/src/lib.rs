@@ -13,6 +13,7 @@ mod consensus;
 mod directory_hub;
 mod divergence;
 mod environment;
+mod expiry;
 pub mod formation;
 mod grpc;
 mod guest_cluster;

@@ -117,6 +117,7 @@ impl Restore {
              - disks and VMs moved or restored after the backup are adopted, from cluster version 3 on; until then, do not \
              delete or restore them, and keep their orphans\n\
              - VMs deleted after the backup exist again\n\
+             - accounts are those of the backup: if no administrator can log in, run 'berth-controller invite-admin'\n\
              - add controllers with 'berth cluster member add'; their data directories must be empty\n{}",
             config.name,
             written.incarnation,

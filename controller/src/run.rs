@@ -25,6 +25,7 @@ use crate::consensus::RaftConsensus;
 use crate::directory_hub::DirectoryHub;
 use crate::divergence::{self, Halt};
 use crate::environment::SystemEnvironment;
+use crate::expiry::MemberCertificates;
 use crate::grpc;
 use crate::guest_cluster;
 use crate::health;
@@ -123,10 +124,16 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     tasks.spawn("comparison of digests", divergence::compare_periodically(control.clone(), log.clone(), peers, halt));
 
     metrics::register(&metrics, &log, &control, &credentials);
+    let own = if config.web.enabled { config.web.load_certificate()? } else { None };
+    let certificates = MemberCertificates::new(credentials.clone(), own.clone());
+    metrics::register_identities(&metrics, &control, certificates.clone());
     if let Some(listener) = metrics_at {
         let readers = credentials.acceptor_config(AllowedRoles::only([Role::Scraper, Role::Operator])).with_http1();
         let readers = berth_pki::accept(listener, readers, AcceptLimits::default());
-        tasks.spawn_endless("metrics", metrics::serve(metrics.clone().into(), readers, shutdown.clone()));
+        tasks.spawn_endless(
+            "metrics",
+            metrics::serve(metrics.clone().into(), readers, certificates.clone(), shutdown.clone()),
+        );
     }
 
     let accesses = AccessLog::start(
@@ -139,7 +146,6 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     let log_monitor = LoopMonitor::default();
     let mut acceptor = credentials.acceptor_config_with_anonymous().with_http1();
     if config.web.enabled {
-        let own = config.web.load_certificate()?;
         metrics::register_web(&metrics, &control, own.clone());
         if let Some(own) = own.clone() {
             let addresses = config.addresses_for_browsers();
@@ -158,6 +164,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         oidc_login: logins,
         web: config.web.clone(),
         credentials,
+        certificates,
         updates_dir: config.data_dir.join(berth_raft::EXTRA_DIR).join("updates"),
         own_member: config.own_member(),
         shared_addresses: config.shared_addresses(),

@@ -25,6 +25,7 @@ use crate::config::Config;
 use crate::directories::DirectorySync;
 use crate::driver::{Driver, DriverDependencies, Handle};
 use crate::guests::GuestAccess;
+use crate::keeper_link::read_machine_uuid;
 use crate::known_controllers::ControllersFile;
 use crate::ledger_store::LedgerStore;
 use crate::ledger_writers::LedgerWriters;
@@ -86,12 +87,14 @@ impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
         let bound = listener.local_addr().map_err(refused)?;
         let (migrations, migration_links) = mpsc::channel(MIGRATION_QUEUE_LENGTH);
 
+        let machine_uuid = config.machine_uuid.or_else(|| read_machine_uuid(&config.sysfs_root));
         let me = Identity {
             name: config.name.clone(),
             address: config.advertised_address(bound),
             boot_id: berth_hostsys::boot_id(Path::new("/"))?,
             start_id: random(),
             version: berth_telemetry::BUILD_INFO.version.to_owned(),
+            machine_uuid: machine_uuid.map(|uuid| uuid.to_string()),
         };
         let vms = ledger.entries().len();
         tracing::info!(host = %config.name, host.id = %ledger.host(), vms, "starting the host daemon");

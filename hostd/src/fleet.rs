@@ -192,9 +192,6 @@ async fn run_host(config: Config, common: Arc<FleetState>, stop: CancellationTok
     let mut daemon =
         Daemon::start(&config, common.writers.clone(), DirectorySync::default(), stop, |_| Ok((backend, None))).await?;
     daemon.metrics.record_thread_counts(&common.inventory);
-    if let Some(uuid) = config.machine_uuid {
-        daemon.handle.send(Input::MachineUuid(uuid.to_string())).await;
-    }
     daemon.handle.send(Input::Conditions(Vec::new())).await;
     daemon.handle.send(Input::Inventory(Box::new(common.inventory.clone()))).await;
     daemon.handle.send(Input::Images(common.images.clone())).await;

@@ -2,9 +2,12 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
+use berth_host::agent::Input;
+use berth_model::condition::{Condition, ConditionStatus};
+use berth_model::host::Host;
 use berth_pki::Credentials;
-use tokio::sync::watch;
 
+use crate::driver::Handle;
 use crate::known_controllers::ControllerInfo;
 use crate::random::random;
 
@@ -22,9 +25,10 @@ const ADDRESS_RETRY_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 pub(crate) async fn maintain_certificates(
     credentials: Credentials,
     address: String,
-    mut controller_info: watch::Receiver<ControllerInfo>,
+    handle: Handle,
     configured: Vec<String>,
 ) {
+    let (mut controller_info, mut is_failure_reported) = (handle.controllers(), false);
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     let mut address_requested_at: Option<Instant> = None;
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -56,6 +60,9 @@ pub(crate) async fn maintain_certificates(
             && !credentials.is_valid_at(&address)
             && address_requested_at.is_none_or(|at| at.elapsed() > ADDRESS_RETRY_INTERVAL);
         if is_current && !lacks_address && !credentials.needs_renewal(SystemTime::now()) {
+            if std::mem::take(&mut is_failure_reported) {
+                report(&handle, ConditionStatus::True, "Renewed", "its certificate was renewed".into()).await;
+            }
             continue;
         }
         address_requested_at = Some(Instant::now());
@@ -64,6 +71,11 @@ pub(crate) async fn maintain_certificates(
         match berth_join::renew(&controllers, &credentials).await {
             Ok(()) => tracing::info!("certificate renewed"),
             Err(error) => {
+                if let Some(warning) = credentials.validity().expiry_warning(SystemTime::now()) {
+                    let message = format!("its certificate {warning}, and cannot be renewed: {error}");
+                    report(&handle, ConditionStatus::False, "RenewalFailed", message).await;
+                    is_failure_reported = true;
+                }
                 let Ok(left) = credentials.expires_at().duration_since(SystemTime::now()) else {
                     tracing::error!(
                         "the host's certificate has expired and cannot be renewed; run 'berth host add NAME', and on \
@@ -76,4 +88,9 @@ pub(crate) async fn maintain_certificates(
             }
         }
     }
+}
+
+async fn report(handle: &Handle, status: ConditionStatus, reason: &str, message: String) {
+    let (kind, reason, since) = (Host::RENEWAL_CONDITION.into(), reason.into(), crate::clock::now().wall);
+    handle.send(Input::Conditions(vec![Condition { kind, status, reason, message, since }])).await;
 }

@@ -103,9 +103,6 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), Star
         tasks.spawn("migrations", Arc::clone(&migrations).serve(links));
     }
     tasks.spawn("shutdown", stop_after_vms(shutdown, handle.clone(), stop.clone()));
-    if let Some(uuid) = config.machine_uuid.or_else(|| keeper_link::read_machine_uuid(&config.sysfs_root)) {
-        handle.send(Input::MachineUuid(uuid.to_string())).await;
-    }
     tasks.spawn("keeper", keeper_link::run(berth_keeper::protocol::socket_path(&config.keeper_dir()), handle.clone()));
     let firmware = storage::firmware::follower::run(Arc::clone(backend.storage()), handle.firmware_vms(), stop.clone());
     let firmware = berth_telemetry::tasks::spawn_until(&stop, "firmware state", firmware);
@@ -133,9 +130,9 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), Star
     tasks.spawn("needed addresses", needed);
     tasks.spawn_endless("images", images::watch_images(Arc::clone(&backend), handle));
     tasks.spawn_endless("reloading of certificates", reload_credentials_on_sighup(daemon.credentials.clone()));
-    let (address, controllers) = (config.advertised_address(config.listen), daemon.handle.controllers());
+    let (address, handle) = (config.advertised_address(config.listen), daemon.handle.clone());
     let renewal =
-        renewal::maintain_certificates(daemon.credentials.clone(), address, controllers, config.controllers.clone());
+        renewal::maintain_certificates(daemon.credentials.clone(), address, handle, config.controllers.clone());
     tasks.spawn_endless("certificate", renewal);
     supervisor::notify_ready(vec![("agent", daemon.handle.loop_monitor())]);
     let served = daemon.wait_until_stopped().await;

@@ -83,6 +83,28 @@ tests:
               runbook: docs/runbooks/BerthWebCertificateExpires.md
   - interval: 1m
     input_series:
+      - { series: 'berth_expiring_credentials{instance="c1:7442",job="berth-controller",kind="token"}', values: '1x100' }
+      - { series: 'berth_expiring_credentials{instance="c1:7442",job="berth-controller",kind="web"}', values: '0x100' }
+      - { series: 'berth_hosts_with_other_machine{instance="c1:7442",job="berth-controller"}', values: '1x10 0x90' }
+    alert_rule_test:
+      - eval_time: 90m
+        alertname: BerthCredentialExpires
+        exp_alerts:
+          - exp_labels: { kind: token, severity: warning }
+            exp_annotations:
+              summary: 'A certificate or token of the kind token expires soon'
+              runbook: docs/runbooks/BerthCredentialExpires.md
+      - eval_time: 6m
+        alertname: BerthHostHasOtherMachine
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 'Another machine claims to be a host of the cluster'
+              runbook: docs/runbooks/BerthHostHasOtherMachine.md
+      - { eval_time: 50m, alertname: BerthCredentialExpires, exp_alerts: [] }
+      - { eval_time: 50m, alertname: BerthHostHasOtherMachine, exp_alerts: [] }
+  - interval: 1m
+    input_series:
       - { series: 'berth_vm_longest_wait_seconds{instance="c1:7442",job="berth-controller"}', values: '900x10' }
     alert_rule_test:
       - eval_time: 6m

@@ -59,6 +59,22 @@ groups:
         annotations:
           summary: 'The certificate that {{ $labels.instance }} shows to browsers expires in less than a week'
           runbook: docs/runbooks/BerthWebCertificateExpires.md
+      - alert: BerthCredentialExpires
+        expr: 'max by (kind) (berth_expiring_credentials) > 0'
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A certificate or token of the kind {{ $labels.kind }} expires soon'
+          runbook: docs/runbooks/BerthCredentialExpires.md
+      - alert: BerthHostHasOtherMachine
+        expr: 'max(berth_hosts_with_other_machine) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Another machine claims to be a host of the cluster'
+          runbook: docs/runbooks/BerthHostHasOtherMachine.md
       - alert: BerthVmWaits
         expr: 'max(berth_vm_longest_wait_seconds) > 600'
         for: 5m

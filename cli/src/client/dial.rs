@@ -41,7 +41,7 @@ pub(crate) enum Authentication {
 
 #[derive(Clone)]
 pub(super) struct Dialer {
-    authentication: Authentication,
+    pub(super) authentication: Authentication,
 }
 
 impl Dialer {

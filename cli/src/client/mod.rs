@@ -67,6 +67,14 @@ impl Client {
         })
     }
 
+    /// Words such as `expires in 3 days`, if the client has a certificate that does so soon.
+    pub(crate) fn certificate_expiry_warning(&self) -> Option<String> {
+        match &self.dialer.authentication {
+            Authentication::Certificate(own) => own.validity().expiry_warning(std::time::SystemTime::now()),
+            Authentication::Token(_) => None,
+        }
+    }
+
     /// The same client, which does not say that it waits.
     pub(crate) fn without_notes(&self) -> Self {
         Self { print_note: |_| {}, ..self.clone() }

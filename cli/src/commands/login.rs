@@ -132,9 +132,7 @@ pub(super) async fn run(global: &Global, printer: &mut Printer, login: Login) ->
 pub(super) async fn renew(global: &Global, printer: &mut Printer) -> Result<ExitStatus, Failure> {
     let Settings { endpoints, ca, cert, key, .. } = Settings::load(global)?;
     let credentials = Credentials::load_files(&ca, &cert, &key).map_err(|error| {
-        Failure::failed(format!("cannot renew the certificate: {error}"))
-            .denied("BE-4001")
-            .hint("if it has expired, log in again: with 'berth login --sso', or with a token from 'berth account invite NAME'")
+        Failure::failed(format!("cannot renew the certificate: {error}")).denied("BE-4001").hint(settings::LOGIN_HINT)
     })?;
     berth_join::renew(&endpoints, &credentials).await.map_err(join_failure)?;
     printer.print_data(&format!("renewed the certificate {}\n", cert.display()))?;

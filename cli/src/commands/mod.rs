@@ -92,6 +92,9 @@ impl<'a> Session<'a> {
     fn open(global: Global, printer: &'a mut Printer) -> Result<Self, Failure> {
         let settings = Settings::load(&global)?;
         let client = Client::new(&settings, printer.note_function())?;
+        if let Some(when) = client.certificate_expiry_warning() {
+            printer.print_warning(&format!("your certificate {when}; renew it with 'berth auth renew'"));
+        }
         Ok(Self { global, client, printer })
     }
 

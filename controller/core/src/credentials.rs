@@ -11,7 +11,7 @@ use berth_state::{Body, Cluster, may_ask};
 use crate::admit::{self, Target};
 use crate::error::{Error, ErrorKind};
 use crate::handle::{Answer, Caller, Control, RequiredRight};
-use crate::reconcile;
+use crate::{lockout, reconcile};
 
 /// Encryption context of the authority's key, so that no other sealed value can be decrypted in its place.
 pub const AUTHORITY_CONTEXT: &[u8] = b"authority";
@@ -120,7 +120,7 @@ impl Control {
                 subject: Actor { role: subject.role, name: validate_identity_name(subject)?.to_string() },
             };
             may_ask(view, &caller.actor, &body)?;
-            Ok(body)
+            lockout::check(view, &caller.actor, body, self.environment.now())
         })
         .await
     }

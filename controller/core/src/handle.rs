@@ -112,6 +112,7 @@ pub struct Control {
     pub(crate) state_readers: StateReaders,
     pub(crate) last_heartbeats: crate::hosts::LastHeartbeats,
     pub(crate) sessions: crate::hosts::SessionRegistry,
+    pub(crate) host_claims: crate::other_machines::HostClaims,
     pub(crate) planner_metrics: crate::metrics::PlannerMetrics,
 }
 
@@ -141,6 +142,7 @@ impl Control {
             state_readers: views,
             last_heartbeats: crate::hosts::LastHeartbeats::default(),
             sessions: crate::hosts::SessionRegistry::default(),
+            host_claims: crate::other_machines::HostClaims::default(),
             planner_metrics: crate::metrics::PlannerMetrics::default(),
         }
     }

@@ -50,6 +50,10 @@ impl LastHeartbeats {
         self.lock().all.clone()
     }
 
+    pub(crate) fn of(&self, host: HostUid) -> Option<Millis> {
+        self.lock().all.get(&host).copied()
+    }
+
     pub(crate) fn record_confirmation(&self, asked_at: Millis) {
         self.lock().confirmed_at = Some(asked_at);
     }
@@ -64,7 +68,7 @@ impl LastHeartbeats {
 }
 
 /// The newest session of each host on this member. A host may have only one: the connection of an older session may
-/// hang, or a copy of the host may use it, and only one session may allow VM starts. A machine that lost its data
+/// hang, and only one session may allow VM starts. A machine that lost its data
 /// returns with its old name and a new UID, which also makes its older session obsolete.
 #[derive(Clone, Debug, Default)]
 pub struct SessionRegistry(Arc<Mutex<NewestSessions>>);
@@ -85,6 +89,10 @@ impl SessionRegistry {
         let namesake = newest.by_name.insert(name.clone(), Arc::clone(&subscription));
         same.iter().chain(&namesake).for_each(|older| older.notify_one());
         subscription
+    }
+
+    pub(crate) fn contains(&self, host: HostUid) -> bool {
+        self.lock().by_uid.contains_key(&host)
     }
 
     /// Removes a session, unless a newer one has replaced it.
@@ -167,6 +175,10 @@ impl Control {
             Ok(entered) => entered,
             Err(rejection) => return send_rejection(certified_name, rejection, outbound).await,
         };
+        if let Err(rejection) = self.check_machine(&self.applied_state(), &hello) {
+            self.note_other_machine(hello.host, self.environment.uptime()).await;
+            return send_rejection(certified_name, rejection, outbound).await;
+        }
         tracing::info!(host.name = certified_name, host.id = %session.host(), boot = %hello.boot, "host session started");
         // Close the older session before this host receives anything that allows VM starts.
         let superseded = self.sessions.register(session.host(), session.name());
@@ -207,7 +219,7 @@ impl Control {
         leadership_at_start: &Leadership,
     ) -> Result<(), Error> {
         let (report_sender, mut pending_reports) = mpsc::channel::<(u64, Vec<Body>)>(MAX_PENDING_REPORTS);
-        let host = session.name().clone();
+        let (host, started_at) = (session.name().clone(), self.environment.uptime());
         let propose_reports = async {
             while let Some((report_number, bodies)) = pending_reports.recv().await {
                 self.propose_report(&host, bodies).await?;
@@ -255,6 +267,7 @@ impl Control {
                             }
                             // Members change so rarely that a check at each message is soon enough.
                             self.send_controllers_and_trust(session, outbound).await;
+                            self.note_other_machine(session.host(), started_at).await;
                         }
                     },
                 }

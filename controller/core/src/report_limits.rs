@@ -27,7 +27,8 @@ const MAX_MACHINE_NAMES: usize = 1024;
 /// Checks whether the fields of a Hello can be stored.
 pub(crate) fn check_hello(hello: &Hello) -> Result<(), String> {
     let texts = [("address", &hello.address), ("boot ID", &hello.boot.0), ("version", &hello.version)];
-    match texts.iter().find(|(_, text)| !is_short_text(text)) {
+    let uuid = hello.machine_uuid.iter().map(|uuid| ("machine UUID", uuid));
+    match texts.into_iter().chain(uuid).find(|(_, text)| !is_short_text(text)) {
         Some((field, text)) => Err(format!(
             "the host's {field} can have at most {MAX_SHORT_TEXT_BYTES} bytes and no control characters; it has {} bytes",
             text.len()

@@ -7,15 +7,18 @@
 //! The driver passes messages and changes to it and executes what it returns. The first desired set is sent only from
 //! a view that was read linearizably after the Hello (invariant: No start without a lease); later ones are deltas.
 
+mod guesses;
+
 use std::sync::Arc;
 
 use berth_model::credential::Authority;
 use berth_model::failover::KeeperOrder;
-use berth_model::host::{Host, Liveness};
+use berth_model::host::{Host, Liveness, OtherMachine};
 use berth_model::session::{Hello, KEEPER_PROTOCOL, Report, SUPPORTED_PROTOCOLS, ToController, ToHost, Trust, Welcome};
 use berth_model::{Actor, ActorRole, ClusterId, HostUid, Incarnation, Millis, Name, Revision, Term, Timestamp, VmUid};
 use berth_state::{Batch, Body, Cluster, Command, HostFacts};
 
+use self::guesses::Guesses;
 use crate::desired::{ChangedVms, DesiredSetDelta, SentSet};
 use crate::error::Error;
 use crate::liveness::{HEARTBEAT_INTERVAL, START_LEASE, TimeScale};
@@ -93,6 +96,8 @@ pub enum SessionRefusal {
         /// Name in the certificate.
         certificate_name: String,
     },
+    #[error("{}", machine.describe(host))]
+    OtherMachine { host: Name, machine: OtherMachine },
 }
 
 impl SessionRefusal {
@@ -103,6 +108,7 @@ impl SessionRefusal {
             Self::NoCommonProtocol { .. } => "BE-5006",
             Self::NameMismatch { .. } | Self::IdentityTaken { .. } => "BE-4003",
             Self::NameTaken { .. } => "BE-2001",
+            Self::OtherMachine { .. } => "BE-2230",
         }
     }
 }
@@ -161,6 +167,7 @@ pub struct HostSession {
     /// Whether the host was alive in the last view.
     is_alive: bool,
     migration_fields: MigrationFields,
+    guesses: Guesses,
     sent_controller_addresses: Vec<String>,
     /// The authority as it was last sent to the host.
     sent_authority: Option<Arc<Authority>>,
@@ -220,6 +227,7 @@ impl HostSession {
                 has_skipped_view: false,
                 is_alive: false,
                 migration_fields: MigrationFields::Unsupported,
+                guesses: Guesses::default(),
                 sent_controller_addresses: Vec::new(),
                 sent_authority: None,
                 last_report_number: 0,
@@ -336,9 +344,10 @@ impl HostSession {
 
     /// Whether the session must end, because a host reports only changes, but begins each session with everything.
     ///
-    /// That is needed when a raised cluster version can store what was left out of its reports, and to end a new fence.
+    /// That is needed when what was left out of its reports can be stored or trusted now, and to end a new fence.
     pub fn needs_full_report(&self, view: &Cluster) -> bool {
         self.migration_fields == MigrationFields::LeftOut && view.has_migrations()
+            || self.guesses.needs_full_report()
             || self.fence_in(view).is_some_and(|fence| Some(fence) != self.first_fence)
     }
 
@@ -391,6 +400,7 @@ impl HostSession {
                 {
                     self.migration_fields = MigrationFields::LeftOut;
                 }
+                self.guesses.remove_from(&mut report);
                 let holdings = std::mem::take(&mut report.orphan_placements);
                 let out_of_turn = || Error::invalid("BE-1007", format!("report {number} is out of sequence"));
                 let mut bodies = vec![self.accept_report(report).ok_or_else(out_of_turn)?];

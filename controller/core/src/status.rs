@@ -75,6 +75,12 @@ pub fn phase_of(view: &Cluster, vm: &Vm) -> VmPhase {
     phase_and_message(vm, host.map(AsRef::as_ref)).0
 }
 
+/// Like [`phase_of`], but by the last report if the host is alive and only cannot see its VMs.
+pub(crate) fn last_known_phase(view: &Cluster, vm: &Vm) -> VmPhase {
+    let host = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host));
+    phase_and_message(vm, host.map(AsRef::as_ref).filter(|host| host.liveness != Liveness::Alive)).0
+}
+
 fn phase_and_message(vm: &Vm, host: Option<&Host>) -> (VmPhase, String) {
     let observed = vm.observed.as_ref();
     let silent = host.filter(|host| host.liveness != Liveness::Alive);
@@ -95,6 +101,10 @@ fn phase_and_message(vm: &Vm, host: Option<&Host>) -> (VmPhase, String) {
             host.meta.name, host.liveness, host.liveness_since
         );
         return (VmPhase::Unknown, message);
+    }
+    if let Some((host, failure)) = host.and_then(|host| Some((&host.meta.name, host.scan_failure()?))) {
+        let message = format!("host {host} cannot see its VMs, and starts and stops none until it can: {failure}");
+        return (VmPhase::Unknown, with_error_code("Unreachable", &message));
     }
     let Some(observed) = observed.filter(|observed_addresses| observed_addresses.epoch == assignment.epoch) else {
         return (VmPhase::Assigned, String::new());
@@ -406,6 +416,16 @@ pub fn host_conditions(view: &Cluster, host: &Host) -> Vec<Condition> {
         Liveness::Suspect | Liveness::Lost => ConditionStatus::Unknown,
     };
     conditions.push(condition("Ready", alive, &host.liveness.to_string(), "", since));
+    if let Some(machine) = &host.failover.other_machine {
+        let reason = if machine.is_copy { "Copy" } else { "NotAccepted" };
+        conditions.push(condition(
+            "OtherMachine",
+            ConditionStatus::True,
+            reason,
+            machine.describe(&host.meta.name),
+            since,
+        ));
+    }
     if let Some(reason) = view.bookings(host.uid()).and_then(|assignment| assignment.overbooked_reason(&host.inventory))
     {
         let mut concerned: Vec<_> = view.vms_on(host.uid()).map(|vm| vm.meta.name.to_string()).collect();

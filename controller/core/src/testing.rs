@@ -327,7 +327,17 @@ pub(crate) fn hello(number: u32) -> Hello {
         boot,
         start: 1,
         version: "0.1.0".into(),
+        machine_uuid: None,
     }
+}
+
+/// A report that says only whether the host can scan libvirt.
+pub(crate) fn scan_report(number: u64, has_scanned: bool) -> Report {
+    use berth_model::{Condition, ConditionStatus};
+    let status = if has_scanned { ConditionStatus::True } else { ConditionStatus::False };
+    let (kind, reason, message) = ("DomainsSeen".into(), "Scan".into(), "libvirt is away".into());
+    let conditions = Some(vec![Condition { kind, status, reason, message, since: NOW }]);
+    Report { number, conditions, ..Report::default() }
 }
 
 /// The first report of a host with eight cores.

@@ -111,6 +111,7 @@ fn strip_user_data(vm: &Arc<Vm>) -> Arc<Vm> {
 /// Whether a change of a host affects the status of its VMs.
 fn affects_vm_status(before: &Host, after: &Host) -> bool {
     before.liveness != after.liveness
+        || before.scan_failure() != after.scan_failure()
         || before.meta.name != after.meta.name
         || before.inventory.accelerator != after.inventory.accelerator
 }

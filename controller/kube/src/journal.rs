@@ -263,6 +263,7 @@ fn affected_keys(
             both(Family::Host, metas!(before, after));
             if let (Some(before), Some(after)) = (before, after) {
                 let is_visible = before.liveness != after.liveness
+                    || before.scan_failure() != after.scan_failure()
                     || before.meta.name != after.meta.name
                     || before.inventory.machines.can_migrate() != after.inventory.machines.can_migrate();
                 view.vms_on(after.uid()).for_each(|vm| report(Key::of(Family::Vm, &vm.meta), is_visible));

@@ -5,6 +5,7 @@
 //! file that exists must be identical, or the command fails. Without its sealing key, a cluster loses its secrets.
 
 mod init;
+mod invite_admin;
 mod join;
 mod renew;
 mod unit;
@@ -17,6 +18,7 @@ use anyhow::{Context, ensure};
 use berth_model::Name;
 
 pub use init::{Init, InitialMember};
+pub use invite_admin::InviteAdmin;
 pub use join::Join;
 pub use renew::Renew;
 pub(crate) use unit::give_files_to_unit;

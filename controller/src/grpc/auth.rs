@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use berth_control::Control;
 use berth_control::credentials::TokenHolder;
-use berth_pki::{AcceptedAny, AnonymousHandle, Identity, Role, Token};
+use berth_pki::{AcceptedAny, AnonymousHandle, ClientCertificate, Identity, Role, Token};
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -29,8 +29,7 @@ pub(super) struct Connection(pub(super) AcceptedAny);
 #[derive(Clone, Debug)]
 pub(super) struct ConnectionInfo {
     pub(super) peer: Result<Identity, AnonymousHandle>,
-    /// Total validity of the client's certificate.
-    pub(super) certificate_validity: Duration,
+    pub(super) certificate: Option<ClientCertificate>,
     pub(super) client_address: SocketAddr,
 }
 
@@ -39,7 +38,7 @@ impl Connected for Connection {
     fn connect_info(&self) -> ConnectionInfo {
         ConnectionInfo {
             peer: self.0.peer.clone(),
-            certificate_validity: self.0.certificate_lifetime,
+            certificate: self.0.certificate.clone(),
             client_address: self.0.peer_addr,
         }
     }

@@ -210,7 +210,8 @@ impl CertificateService for Service {
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::Certificate>, Status> {
         let connection = request.extensions().get::<ConnectionInfo>().ok_or_else(error::no_certificate)?;
         let subject = connection.peer.clone().map_err(|_| error::no_certificate())?;
-        if connection.certificate_validity < authority::LOGIN_LIFETIME_THRESHOLD {
+        let lifetime = connection.certificate.as_ref().map(|certificate| certificate.validity.lifetime());
+        if lifetime.unwrap_or_default() < authority::LOGIN_LIFETIME_THRESHOLD {
             return Err(error::login_not_renewed());
         }
         let view = self.0.cluster_handle.view(Consistency::Linearizable).await.map_err(error::status)?;

@@ -1,8 +1,8 @@
 //! API service for tokens, revocations, the certificate authority and the sealing key.
 
-use berth_control::credentials::{self, CreateToken, PurposeRequest};
+use berth_control::credentials::{self, CreateToken, PurposeRequest, TokenHolder};
 use berth_control::reader::Reader;
-use berth_control::{Answer, Caller, Consistency};
+use berth_control::{Answer, Caller, Consistency, lockout};
 use berth_model::ActorRole;
 use berth_model::access::Right;
 use berth_pki::SealingKey;
@@ -13,6 +13,7 @@ use berth_proto::v1::credential_service_server::CredentialService;
 use berth_state::{Cluster, Rejection};
 use tonic::{Request, Response, Status};
 
+use super::auth::ConnectionInfo;
 use super::certificate::issue_error_status;
 use super::{AuthenticatedCaller, ServiceContext, caller, error};
 use crate::authority::{self, OutdatedPeer};
@@ -95,6 +96,10 @@ impl CredentialService for Service {
         &self,
         request: Request<v1::DeleteTokenRequest>,
     ) -> Result<Response<v1::TokenAnswer>, Status> {
+        if let Some(holder) = request.extensions().get::<TokenHolder>() {
+            let (view, now) = (self.0.cluster_handle.applied_state(), crate::environment::now());
+            lockout::check_token_deletion(&view, holder, &request.get_ref().name, now).map_err(error::status)?;
+        }
         let (caller, id, request) = caller::parse_write_request("DeleteToken", request)?;
         let target = caller::target(request.write.as_ref(), "", &request.name);
         let done = self.0.cluster_handle.delete_token(&caller, &target).await.map_err(error::status)?;
@@ -154,8 +159,14 @@ impl CredentialService for Service {
         request: Request<v1::RetireAuthorityRequest>,
     ) -> Result<Response<v1::AuthorityAnswer>, Status> {
         caller::authorise_cluster_wide(&self.0, &request, Right::ClusterUpdate).await?;
+        let own = request.extensions().get::<ConnectionInfo>().and_then(|connection| connection.certificate.clone());
         let (caller, id, request) = caller::parse_write_request("RetireAuthority", request)?;
         let view = self.0.cluster_handle.view(Consistency::Linearizable).await.map_err(error::status)?;
+        let former = view.authority.as_ref().and_then(|authority| authority.former.as_ref());
+        if own.zip(former).is_some_and(|(own, former)| own.is_issued_by(&former.certificate)) {
+            let reason = "you would lose access yourself; run 'berth auth renew' first".into();
+            return Err(error::status(Rejection::AuthorityUnchanged { reason }.into()));
+        }
         let behind = authority::outdated_peers(&self.0.raft_handle, &self.0.credentials, &view).await;
         let stays = |peer: &&OutdatedPeer| !request.leave_behind || peer.peer.role == ActorRole::Controller;
         let names: Vec<_> =

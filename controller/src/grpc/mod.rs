@@ -111,6 +111,7 @@ pub(crate) use self::guest_infrastructure::GuestInfrastructure;
 pub(crate) use self::update_port::GrpcUpdatePort;
 use crate::access_log::AccessLog;
 use crate::config::WebConfig;
+use crate::expiry::MemberCertificates;
 use crate::health::HealthReceiver;
 use crate::hosts::GrpcHosts;
 use crate::metrics::RequestMetricsLayer;
@@ -147,6 +148,7 @@ pub(crate) struct ServiceContext {
     /// Key that decrypts the cluster's secrets. Controllers that join receive it.
     pub(crate) sealing_key: SealingKeyFile,
     pub(crate) credentials: Credentials,
+    pub(crate) certificates: MemberCertificates,
     pub(crate) access_log: AccessLog,
     /// Identity provider for single sign-on, if one is configured.
     pub(crate) oidc_login: Option<OidcLogin>,

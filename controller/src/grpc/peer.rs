@@ -1,9 +1,10 @@
 //! API service for other controllers: tickets, checkpoints, status, access logs and updates.
 
-use berth_control::{Consistency, Error, ErrorKind, admit};
-use berth_model::Actor;
+use berth_control::credentials::{CreateToken, PurposeRequest};
+use berth_control::{Caller, Consistency, Error, ErrorKind, admit, lockout};
 use berth_model::host::Liveness;
 use berth_model::vm::DomainState;
+use berth_model::{Actor, ActorRole};
 use berth_pki::ticket::{self, Right, Ticket};
 use berth_proto::status::to_status;
 use berth_proto::v1;
@@ -58,6 +59,35 @@ impl PeerService for Service {
         request: Request<Streaming<v1::OrderUpdateInput>>,
     ) -> Result<Response<v1::OrderUpdateResponse>, Status> {
         orders::receive(&self.0.updates_dir, request.into_inner()).await
+    }
+
+    async fn invite_admin(
+        &self,
+        request: Request<v1::InviteAdminRequest>,
+    ) -> Result<Response<v1::InviteAdminResponse>, Status> {
+        let peer = request.extensions().get::<AuthenticatedCaller>().ok_or_else(error::no_certificate)?;
+        let actor = Actor { role: ActorRole::Controller, name: peer.identity.name().to_owned() };
+        let (control, from) = (&self.0.cluster_handle, super::auth::client_address(&request));
+        let v1::InviteAdminRequest { account, token, hash, lasting_seconds } = request.into_inner();
+        let view = control.view(Consistency::Linearizable).await.map_err(error::status)?;
+        let account = lockout::admin_to_invite(&view, &account).map_err(error::status)?;
+        // An invitation is of no use if the cluster cannot issue the certificate.
+        control.authority_key_pair(&view).map_err(error::status)?;
+        let invited = Actor { role: ActorRole::Operator, name: account.clone() };
+        let (about, purpose) = (invited.to_string(), PurposeRequest::Join(invited));
+        let token = CreateToken { name: token, secret_hash: hash, lifetime_secs: lasting_seconds, purpose };
+        control.create_token(&Caller { actor: actor.clone(), request: None }, &token).await.map_err(error::status)?;
+        tracing::warn!(%actor, account, "root on a controller has invited an administrator");
+        let (actor, method, outcome) = (actor.to_string(), "PeerService/InviteAdmin".into(), "ok".into());
+        self.0.access_log.record(access_log::AccessLogEntry {
+            actor,
+            from,
+            method,
+            about,
+            outcome,
+            ..Default::default()
+        });
+        Ok(Response::new(v1::InviteAdminResponse { account }))
     }
 
     async fn get_accesses(

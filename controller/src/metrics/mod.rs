@@ -9,6 +9,7 @@ mod ceph;
 mod cluster;
 mod failover;
 mod guest_clusters;
+mod identities;
 mod mobility;
 mod serve;
 mod updates;
@@ -20,6 +21,7 @@ use berth_telemetry::Metrics;
 
 pub(crate) use api::{ApiMetrics, RequestMetricsLayer};
 pub(crate) use cluster::register_applied_commands;
+pub(crate) use identities::register_identities;
 pub(crate) use serve::serve;
 pub(crate) use web::register_web;
 

@@ -99,7 +99,7 @@ impl Cluster {
     }
 
     /// Whether the grant gives every right.
-    pub(crate) fn is_admin_grant(grant: &Grant) -> bool {
+    pub fn is_admin_grant(grant: &Grant) -> bool {
         grant.project.is_none() && grant.role.as_str() == CLUSTER_ADMIN_ROLE
     }
 }

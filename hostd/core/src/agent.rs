@@ -157,6 +157,8 @@ impl Agent {
         let vms: Vec<_> = ledger.entries().keys().copied().collect();
         let migration_progress =
             ledger.migrations().iter().map(|(uid, journal)| (*uid, MigrationProgress::new(journal.figures))).collect();
+        let mut keeper = KeeperLink::default();
+        keeper.report.machine_uuid.clone_from(&identity.machine_uuid);
         let mut agent = Self {
             identity,
             started_at: now.boot,
@@ -169,7 +171,7 @@ impl Agent {
             in_flight_steps: BTreeMap::new(),
             migration_progress,
             unanswered_promises: Vec::new(),
-            keeper: KeeperLink::default(),
+            keeper,
             pending_persist: None,
             last_persist_number: 0,
             scans: ScanState {
@@ -313,10 +315,6 @@ impl Agent {
                 self.keeper.handle(event);
                 self.has_changes = true;
             }
-            Input::MachineUuid(uuid) => {
-                self.keeper.report.machine_uuid = Some(uuid);
-                self.has_changes = true;
-            }
             Input::HostShutdown => self.begin_host_shutdown(now),
             Input::Drain => {
                 self.draining = true;
@@ -345,7 +343,7 @@ impl Agent {
     }
 
     fn hello(&self) -> Hello {
-        let Identity { name, address, boot_id: boot, start_id: start, version } = self.identity.clone();
+        let Identity { name, address, boot_id: boot, start_id: start, version, machine_uuid } = self.identity.clone();
         let cluster_id = self.ledger.cluster();
         Hello {
             cluster: cluster_id.map(|(cluster, ..)| cluster),
@@ -358,6 +356,7 @@ impl Agent {
             boot,
             start,
             version,
+            machine_uuid,
         }
     }
 

@@ -55,6 +55,7 @@ pub(crate) fn identity() -> Identity {
         boot_id: BootId("boot-a".into()),
         start_id: 1,
         version: "0.1.0".into(),
+        machine_uuid: None,
     }
 }
 

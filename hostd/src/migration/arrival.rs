@@ -114,7 +114,7 @@ impl Migrations {
     pub(super) fn accept(self: &Arc<Self>, link: Accepted) {
         let (migrations, peer) = (Arc::clone(self), link.peer.clone());
         berth_telemetry::tasks::spawn("migration", async move {
-            if let Err(error) = migrations.serve_connection(link).await {
+            if let Err(error) = Box::pin(migrations.serve_connection(link)).await {
                 tracing::info!(%peer, "a connection of a migration has ended: {error:#}");
             }
         });

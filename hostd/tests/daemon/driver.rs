@@ -201,6 +201,7 @@ impl Daemon {
             boot_id: BootId("boot".into()),
             start_id: 1,
             version: "0.0.0".into(),
+            machine_uuid: None,
         };
         let file = ControllersFile::in_dir(dir);
         let options = Options { learned_controllers: file.load().controllers, ..Options::new(controllers) };

@@ -24,10 +24,11 @@ use tokio_stream::Stream;
 use tracing::Instrument;
 
 use crate::browser::{BrowserCertificate, BrowserConfig, read_hello};
-use crate::connection::{AnonymousHandle, AnonymousLimits, PeerCertificate, TlsConnection};
+use crate::connection::{AnonymousHandle, AnonymousLimits, ClientCertificate, PeerCertificate, TlsConnection};
 use crate::identity::Identity;
 use crate::slots::{ConnectionSlots, SlotPermit};
 use crate::trust::SharedTrust;
+use crate::validity::Validity;
 
 /// TLS configuration of a server: the certificate that it presents and the clients that it accepts. Created by
 /// [`crate::Credentials::acceptor_config`].
@@ -123,6 +124,7 @@ pub struct Accepted {
     pub io: TlsConnection,
     /// Identity in the peer's certificate.
     pub peer: Identity,
+    pub validity: Validity,
     pub peer_addr: SocketAddr,
 }
 
@@ -164,8 +166,8 @@ pub struct AcceptedAny {
     pub io: TlsConnection,
     /// Identity in the peer's certificate, or the handle of an anonymous client.
     pub peer: Result<Identity, AnonymousHandle>,
-    /// Length of the validity period of the peer's certificate; zero without one.
-    pub certificate_lifetime: Duration,
+    /// None for an anonymous client.
+    pub certificate: Option<ClientCertificate>,
     pub peer_addr: SocketAddr,
 }
 
@@ -195,9 +197,9 @@ impl<T> Drop for Incoming<T> {
 ///
 /// Must be called within a tokio runtime: it spawns a task, so that handshakes continue while the server is busy.
 pub fn accept(listener: TcpListener, acceptor: AcceptorConfig, limits: AcceptLimits) -> Incoming {
-    spawn_acceptor(listener, acceptor, limits, |AcceptedAny { io, peer, peer_addr, .. }| {
-        let peer = peer.map_err(|_| "no client certificate".to_owned())?;
-        Ok(Accepted { io, peer, peer_addr })
+    spawn_acceptor(listener, acceptor, limits, |AcceptedAny { io, peer, peer_addr, certificate }| {
+        let (peer, certificate) = peer.ok().zip(certificate).ok_or_else(|| "no client certificate".to_owned())?;
+        Ok(Accepted { io, peer, validity: certificate.validity, peer_addr })
     })
 }
 
@@ -334,7 +336,7 @@ async fn handshake(
             let (peer, proof) =
                 PeerCertificate::from_chain(first, chain, acceptor.trust).map_err(|error| error.to_string())?;
             Ok(AcceptedAny {
-                certificate_lifetime: proof.lifetime(),
+                certificate: proof.to_client_certificate(),
                 io: TlsConnection::authenticated(tls, proof),
                 peer: Ok(peer),
                 peer_addr,
@@ -349,7 +351,7 @@ async fn handshake(
             let place = place.ok_or_else(|| "too many anonymous clients are connected".to_owned())?;
             let (guest, anonymous_handle) = AnonymousLimits::new(place, stay, bytes);
             let io = TlsConnection::anonymous(tls, guest);
-            Ok(AcceptedAny { io, peer: Err(anonymous_handle), certificate_lifetime: Duration::ZERO, peer_addr })
+            Ok(AcceptedAny { io, peer: Err(anonymous_handle), certificate: None, peer_addr })
         }
     }
 }

@@ -6,7 +6,6 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
-use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
@@ -24,17 +23,13 @@ use crate::files::{FileError, read_private, read_public, write_private, write_pu
 use crate::identity::{Identity, IdentityError, validate_name};
 use crate::tls::{Credentials, CredentialsError};
 use crate::trust::{CertificateInfo, fingerprint, has_signed, serial_number};
+use crate::validity::Validity;
 
 /// File names within a directory of credentials.
 pub(crate) const CA_FILE: &str = "ca.pem";
 pub(crate) const CERTIFICATE_FILE: &str = "cert.pem";
 pub(crate) const KEY_FILE: &str = "key.pem";
 const CA_KEY_FILE: &str = "ca-key.pem";
-
-/// How far before "now" a certificate becomes valid, because the clocks of a cluster may differ.
-const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
-
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Why a CA could not be created or loaded, or did not issue a certificate.
 #[derive(Debug, thiserror::Error)]
@@ -74,25 +69,6 @@ fn key_or_signing_error_text(error: &rcgen::Error) -> String {
         format!("cannot read the private key: {error}")
     } else {
         format!("cannot create the key, request or certificate: {error}")
-    }
-}
-
-/// Validity period of a certificate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Validity {
-    pub not_before: SystemTime,
-    pub not_after: SystemTime,
-}
-
-impl Validity {
-    /// From five minutes before `now`, because clocks may differ a little, until `duration` after it.
-    pub fn for_duration(now: SystemTime, duration: Duration) -> Self {
-        Self { not_before: now - MAX_CLOCK_SKEW, not_after: now + duration }
-    }
-
-    /// Like [`Self::for_duration`], with the length in days.
-    pub fn for_days(now: SystemTime, days: u32) -> Self {
-        Self::for_duration(now, DAY * days)
     }
 }
 
@@ -435,6 +411,8 @@ impl fmt::Debug for Authority {
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, SystemTime};
+
     use super::*;
 
     fn authority(cluster: &str) -> Authority {
@@ -504,8 +482,14 @@ mod tests {
         let der = CertificateDer::from_pem_slice(cert_pem.as_bytes()).unwrap();
         assert_eq!(crate::trust::CertificateInfo::read(&der).unwrap().epoch, 7);
         // An expired certificate is exchanged for a new one of the same epoch.
-        let old =
-            authority.issue_with_epoch(&identity, &[], Validity::for_duration(SystemTime::UNIX_EPOCH, DAY), 9).unwrap();
+        let old = authority
+            .issue_with_epoch(
+                &identity,
+                &[],
+                Validity::for_duration(SystemTime::UNIX_EPOCH, Duration::from_secs(86_400)),
+                9,
+            )
+            .unwrap();
         let new = authority.reissue(old.cert_pem.as_bytes(), &[], validity).unwrap();
         let der = CertificateDer::from_pem_slice(new.cert_pem.as_bytes()).unwrap();
         assert_eq!((new.identity, crate::trust::CertificateInfo::read(&der).unwrap().epoch), (identity.clone(), 9));

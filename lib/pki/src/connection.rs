@@ -15,6 +15,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime};
 
 use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
 use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
@@ -22,7 +23,22 @@ use tokio_rustls::server::TlsStream;
 
 use crate::identity::{Identity, IdentityError};
 use crate::slots::SlotPermit;
-use crate::trust::{CertificateInfo, SharedTrust, Trust};
+use crate::trust::{CertificateInfo, SharedTrust, Trust, has_signed};
+use crate::validity::Validity;
+
+/// The certificate with which a client has connected. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ClientCertificate {
+    pub validity: Validity,
+    der: Arc<CertificateDer<'static>>,
+}
+
+impl ClientCertificate {
+    /// Whether the CA with this certificate has issued it.
+    pub fn is_issued_by(&self, ca_pem: &str) -> bool {
+        CertificateDer::from_pem_slice(ca_pem.as_bytes()).is_ok_and(|ca| has_signed(&ca, &self.der))
+    }
+}
 
 /// The peer's certificate, and whether it is still valid.
 pub(crate) struct PeerCertificate {
@@ -46,9 +62,9 @@ impl PeerCertificate {
         Ok((certified.identity.clone(), Self { info: certified, chain, trust, last_checked_trust: None }))
     }
 
-    /// Length of the validity period.
-    pub(crate) fn lifetime(&self) -> Duration {
-        self.info.not_after.duration_since(self.info.not_before).unwrap_or_default()
+    pub(crate) fn to_client_certificate(&self) -> Option<ClientCertificate> {
+        let validity = Validity { not_before: self.info.not_before, not_after: self.info.not_after };
+        Some(ClientCertificate { validity, der: Arc::new(self.chain.first()?.clone()) })
     }
 
     fn check(&mut self) -> io::Result<()> {

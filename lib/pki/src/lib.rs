@@ -35,15 +35,14 @@ pub mod ticket;
 mod tls;
 mod token;
 mod trust;
+mod validity;
 
 pub use accept::{AcceptLimits, Accepted, AcceptedAny, AcceptorConfig, Incoming, accept, accept_any};
 pub use browser::BrowserCertificate;
 pub use bundle::{Bundle, BundleError, MemberConfig};
-pub use ca::{
-    Authority, AuthorityError, AuthorityPem, CertificateRequest, IssuedCertificate, San, Validity, public_key_hash,
-};
+pub use ca::{Authority, AuthorityError, AuthorityPem, CertificateRequest, IssuedCertificate, San, public_key_hash};
 pub use connect::{ConnectError, ServerCertificate, connect, server_certificate_issued_by};
-pub use connection::{AnonymousHandle, TlsConnection};
+pub use connection::{AnonymousHandle, ClientCertificate, TlsConnection};
 pub use files::{FileError, read_private, remove_if_exists, write_private, write_public};
 pub use identity::{Identity, IdentityError, Role};
 pub use problem::{ConnectionProblem, find_connection_problem};
@@ -53,3 +52,4 @@ pub use sealing::{NONCE_LENGTH, Plaintext, SealError, SealedBytes, SealingKey, f
 pub use tls::{Credentials, CredentialsError, anonymous_client_config, pinned_client_config};
 pub use token::{Token, TokenError, pin_from_text, pin_to_text};
 pub use trust::{AllowedRoles, ExpectedPeer, PeerRefusal, Revocations, Trust, TrustError, describe_ca, pin_of};
+pub use validity::{Validity, expiry_warning};

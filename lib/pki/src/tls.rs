@@ -34,6 +34,7 @@ use crate::trust::{
     AllowedRoles, ClientVerifier, ExpectedPeer, PinnedVerifier, Revocations, ServerVerifier, SharedTrust, Trust,
     TrustError, crypto_provider, has_signed,
 };
+use crate::validity::Validity;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
@@ -193,7 +194,7 @@ impl Credentials {
 
     /// Expiry time of the current certificate.
     pub fn expires_at(&self) -> SystemTime {
-        self.validity().1
+        self.validity().not_after
     }
 
     /// Whether it is time to renew the certificate: less than a third of its validity period is left, or the CA that
@@ -202,9 +203,8 @@ impl Credentials {
         if self.current_certified_key().cert.first().is_some_and(|own| !self.trust.load().is_from_current_ca(own)) {
             return true;
         }
-        let (from, until) = self.validity();
-        let whole = until.duration_since(from).unwrap_or_default();
-        until.duration_since(now).unwrap_or_default() < whole / 3
+        let validity = self.validity();
+        validity.not_after.duration_since(now).unwrap_or_default() < validity.lifetime() / 3
     }
 
     /// Whether clients that check names, such as Prometheus, accept the current certificate at `address:port`.
@@ -222,7 +222,8 @@ impl Credentials {
         })
     }
 
-    fn validity(&self) -> (SystemTime, SystemTime) {
+    /// Validity period of the current certificate.
+    pub fn validity(&self) -> Validity {
         let at = |seconds: i64| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.try_into().unwrap_or_default());
         let own = self.current_certified_key();
         let read = own.cert.first().and_then(|certificate| {
@@ -231,7 +232,8 @@ impl Credentials {
             Some((at(validity.not_before.timestamp()), at(validity.not_after.timestamp())))
         });
         // The certificate was parsed when it was loaded, so this does not fail.
-        read.unwrap_or((SystemTime::UNIX_EPOCH, SystemTime::UNIX_EPOCH))
+        let (not_before, not_after) = read.unwrap_or((SystemTime::UNIX_EPOCH, SystemTime::UNIX_EPOCH));
+        Validity { not_before, not_after }
     }
 
     /// The current trust settings.

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Bmc, BmcCheck, KeeperStatus, Slot};
+use crate::host::OtherMachine;
 use crate::{Millis, Revision, Timestamp};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -19,6 +20,8 @@ pub struct HostFailover {
     pub fence: Option<Fence>,
     /// What the leader has found out about a host without heartbeats.
     pub delay: Option<FenceDelay>,
+    /// A machine that the leader keeps from taking the place of this host.
+    pub other_machine: Option<OtherMachine>,
 }
 
 /// What the keeper of a host was ordered to do.

@@ -1,6 +1,7 @@
 //! Hosts: the machines that run VMs.
 
 mod inventory;
+mod other_machine;
 mod pci;
 mod threads;
 mod topology;
@@ -11,6 +12,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use inventory::{AcceleratorReport, HugepagePool, Inventory, NodeMemory, StoragePool};
+pub use other_machine::OtherMachine;
 pub use pci::{PciAddress, PciAddressError, PciDevice, PciId};
 pub use threads::{ThreadSet, ThreadSetError};
 pub use topology::{CoreId, NodeId, Thread, ThreadId, Topology};
@@ -19,7 +21,7 @@ use crate::failover::HostFailover;
 use crate::image::{ImageOnHost, Sha256Digest};
 use crate::placement::{Taint, TopologyKey};
 use crate::vm::Resources;
-use crate::{BootId, Condition, HostUid, Meta, Name, Stamp, Timestamp, VmUid, VolumeUid};
+use crate::{BootId, Condition, ConditionStatus, HostUid, Meta, Name, Stamp, Timestamp, VmUid, VolumeUid};
 
 /// Whether the heartbeats of a host arrive. The leader counts them; only changes are replicated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -175,6 +177,21 @@ pub struct Host {
 }
 
 impl Host {
+    /// Kind of the condition that is false while the host cannot scan libvirt.
+    pub const SCAN_CONDITION: &str = "DomainsSeen";
+    /// Kind of the condition that is false while the renewal of the host's certificate is due, and fails.
+    pub const RENEWAL_CONDITION: &str = "CertificateRenewed";
+
+    /// The condition of this kind, if the host has reported it as false.
+    pub fn failed_condition(&self, kind: &str) -> Option<&Condition> {
+        self.conditions.iter().find(|condition| condition.kind == kind && condition.status == ConditionStatus::False)
+    }
+
+    /// Why the host cannot see its VMs. What it has reported about them may then be outdated.
+    pub fn scan_failure(&self) -> Option<&str> {
+        self.failed_condition(Self::SCAN_CONDITION).map(|condition| condition.message.as_str())
+    }
+
     pub const fn uid(&self) -> HostUid {
         HostUid(self.meta.uid)
     }

@@ -75,6 +75,8 @@ pub struct Hello {
     pub start: u64,
     /// Version of the program, for people.
     pub version: String,
+    /// None if the machine has none, and from hosts up to release 0.3.
+    pub machine_uuid: Option<String>,
 }
 
 /// The leader's answer to a [`Hello`] that it accepts.

@@ -68,7 +68,7 @@ impl From<FenceProof> for v1::FenceProof {
 
 impl From<&HostFailover> for v1::HostFailover {
     fn from(failover: &HostFailover) -> Self {
-        let HostFailover { bmc, bmc_check, machine_uuid, keeper, guard, fence, delay } = failover;
+        let HostFailover { bmc, bmc_check, machine_uuid, keeper, guard, fence, delay, other_machine: _ } = failover;
         let keeper_failure = if let KeeperStatus::Unable { reason } = keeper { reason.clone() } else { String::new() };
         let fence = fence.map(|Fence { id: _, since, proof }| v1::Fence {
             since_ms: since.as_millis(),

@@ -8,7 +8,8 @@ use crate::v1;
 
 impl From<&Hello> for v1::Hello {
     fn from(hello: &Hello) -> Self {
-        let Hello { cluster, incarnation, term, protocol, host, name, address, boot, start, version } = hello;
+        let Hello { cluster, incarnation, term, protocol, host, name, address, boot, start, version, machine_uuid } =
+            hello;
         let ProtocolRange { oldest, newest } = *protocol;
         let BootId(boot) = boot;
         Self {
@@ -22,6 +23,7 @@ impl From<&Hello> for v1::Hello {
             boot: boot.clone(),
             start: *start,
             version: version.clone(),
+            machine_uuid: machine_uuid.clone(),
         }
     }
 }
@@ -30,7 +32,8 @@ impl TryFrom<v1::Hello> for Hello {
     type Error = ConvertError;
 
     fn try_from(wire: v1::Hello) -> Result<Self, ConvertError> {
-        let v1::Hello { cluster, incarnation, term, protocol, host, name, address, boot, start, version } = wire;
+        let v1::Hello { cluster, incarnation, term, protocol, host, name, address, boot, start, version, machine_uuid } =
+            wire;
         let v1::ProtocolRange { oldest, newest } = protocol.ok_or_else(|| ConvertError::missing("protocol"))?;
         Ok(Self {
             cluster: cluster.map(|id| parse_field(&id, "cluster")).transpose()?,
@@ -43,6 +46,7 @@ impl TryFrom<v1::Hello> for Hello {
             boot: BootId(boot),
             start,
             version,
+            machine_uuid,
         })
     }
 }

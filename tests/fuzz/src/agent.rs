@@ -83,5 +83,6 @@ fn hello() -> Hello {
         boot,
         start: 1,
         version: "0.1.0".into(),
+        machine_uuid: None,
     }
 }

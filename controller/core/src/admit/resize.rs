@@ -6,8 +6,15 @@ use berth_state::{Body, Cluster, Precondition};
 
 use crate::error::{Error, ErrorKind};
 
-/// Rejects a change while the host of a stopped VM has not confirmed that it is down.
-pub(super) fn check_stop_confirmed(vm: &Vm) -> Result<(), Error> {
+/// Rejects a change while the host of a stopped VM has not confirmed that it is down, or cannot see it.
+pub(super) fn check_stop_confirmed(view: &Cluster, vm: &Vm) -> Result<(), Error> {
+    let host = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host));
+    if let Some(host) = host.filter(|host| host.scan_failure().is_some()) {
+        let (host, name) = (&host.meta.name, vm.meta.name.as_str());
+        let message = format!("host {host} cannot see its VMs, so it is unknown whether VM {name:?} is stopped");
+        return Err(Error::new(ErrorKind::Precondition, "BE-2015", message)
+            .hint(format!("check libvirt on that host; 'berth host show {host}' has the reason")));
+    }
     if is_confirmed_down(vm) || !stays_down(vm) {
         return Ok(());
     }
@@ -65,7 +72,7 @@ pub(super) fn resize_stopped(
         Error::new(ErrorKind::Precondition, "BE-2003", message)
             .hint("give a size that fits, or free resources on that host; 'berth host capacity' shows them")
     })?;
-    check_stop_confirmed(vm)?;
+    check_stop_confirmed(view, vm)?;
     if !stays_down(vm) {
         let message = format!("VM {name:?} is running, and this change takes effect only while it is stopped");
         return Err(Error::new(ErrorKind::Precondition, "BE-2015", message)

@@ -257,7 +257,7 @@ pub fn delete_vm(view: &Cluster, target: &Target) -> Result<Body, Error> {
 /// Validates a new name. Apply checks that no other VM has it.
 pub fn rename_vm(view: &Cluster, target: &Target, new_name: &str) -> Result<Body, Error> {
     let vm = find_vm(view, target)?;
-    resize::check_stop_confirmed(vm)?;
+    resize::check_stop_confirmed(view, vm)?;
     Ok(Body::RenameVm { vm: vm.uid(), name: parse_name("new_name", new_name)?, expect: target.precondition() })
 }
 

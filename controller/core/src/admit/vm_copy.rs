@@ -82,7 +82,7 @@ pub fn clone_protection_warning(view: &Cluster, request: &CloneVm, clone: &Vm) -
 /// An empty `host` means the best other one.
 pub fn move_vm(view: &Cluster, target: &Target, host: &str, random: u128) -> Result<Body, Error> {
     let vm = find_vm(view, target)?;
-    resize::check_stop_confirmed(vm)?;
+    resize::check_stop_confirmed(view, vm)?;
     let host = choose_host(view, vm, find_host_uid(view, host)?)?;
     Ok(StorageCommand::MoveVm { job: Uid::from_bits(random), vm: vm.uid(), host, expect: target.precondition() }.into())
 }

@@ -138,11 +138,21 @@ impl HostRow {
 }
 
 /// Conditions of hosts that an operator should mend when they are false. Others describe a choice, such as `PagesMerged`.
-const REQUIRED_CONDITIONS: [&str; 5] =
-    ["KvmUsable", "NetworksReady", "HugepagesReady", "PciDevicesReady", "VersionsSupported"];
+const REQUIRED_CONDITIONS: [&str; 7] = [
+    Host::SCAN_CONDITION,
+    Host::RENEWAL_CONDITION,
+    "KvmUsable",
+    "NetworksReady",
+    "HugepagesReady",
+    "PciDevicesReady",
+    "VersionsSupported",
+];
 
 /// The most serious problem of a host.
 fn problem_of(host: &Host, booked: Option<&HostBookings>) -> Option<String> {
+    if let Some(machine) = &host.failover.other_machine {
+        return Some(machine.describe(&host.meta.name));
+    }
     if host.liveness != Liveness::Alive {
         return Some(format!("it sends no heartbeats, and has been {} since {}", host.liveness, host.liveness_since));
     }

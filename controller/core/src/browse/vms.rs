@@ -342,7 +342,9 @@ fn changed_vms(old: &Cluster, new: &Cluster) -> BTreeSet<VmUid> {
     }
     for item in old.hosts.diff(&new.hosts) {
         if let DiffItem::Update { old: (uid, before), new: (_, after) } = item
-            && (before.liveness != after.liveness || before.meta.name != after.meta.name)
+            && (before.liveness != after.liveness
+                || before.scan_failure() != after.scan_failure()
+                || before.meta.name != after.meta.name)
         {
             changed.extend(new.vms_on(*uid).map(|vm| vm.uid()));
         }

@@ -116,8 +116,9 @@ pub(super) fn vm_of<'a>(view: &'a Cluster, node: &GuestNode) -> Option<&'a Arc<V
     view.vms.get(&node.vm).filter(|vm| !vm.meta.is_deleting())
 }
 
+/// A guest outlives the libvirt of its host, so its last known state counts: the node is not replaced for that.
 pub(super) fn is_running(view: &Cluster, node: &GuestNode) -> bool {
-    vm_of(view, node).is_some_and(|vm| phase_of(view, vm) == VmPhase::Running)
+    vm_of(view, node).is_some_and(|vm| crate::status::last_known_phase(view, vm) == VmPhase::Running)
 }
 
 /// A member has no name until it has started.

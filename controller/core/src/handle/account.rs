@@ -6,6 +6,7 @@ use berth_state::{Cluster, may_ask};
 use super::{Answer, Caller, Control, RequiredRight};
 use crate::admit::{self, CreateAccount, Target, UpdateAccount};
 use crate::error::Error;
+use crate::lockout;
 
 impl Control {
     pub async fn create_account(&self, caller: &Caller, request: &CreateAccount) -> Result<Answer, Error> {
@@ -27,14 +28,15 @@ impl Control {
         let admit = |view: &Cluster| {
             let body = admit::update_account(target, request)?;
             may_ask(view, &caller.actor, &body)?;
-            admit::find_account(view, target).map(|_| body)
+            admit::find_account(view, target)?;
+            lockout::check(view, &caller.actor, body, self.environment.now())
         };
         self.propose_change(caller, RequiredRight::AnyRole, admit).await
     }
 
     pub async fn delete_account(&self, caller: &Caller, target: &Target) -> Result<Answer, Error> {
         self.propose_change(caller, RequiredRight::ClusterWide(Right::AccountUpdate), |view| {
-            admit::delete_account(view, target)
+            lockout::check(view, &caller.actor, admit::delete_account(view, target)?, self.environment.now())
         })
         .await
     }

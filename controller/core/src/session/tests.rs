@@ -282,3 +282,22 @@ fn host_of_release_0_2_gets_no_keeper_message() {
     let (mut session, _) = HostSession::accept(leader_identity(), &hello, "h1").unwrap();
     assert_eq!(session.keeper_update(&World::with_failover().cluster), None);
 }
+
+#[test]
+fn guess_of_a_host_without_a_scan_is_not_stored() {
+    use berth_model::session::ToController;
+    use berth_model::testing::{observed, vm_uid};
+    use berth_model::vm::{DomainState, StopReason};
+
+    let guess = observed(berth_model::Epoch(1), DomainState::Stopped(StopReason::Unknown));
+    let (mut session, view) = (session(), World::new().cluster);
+    for (number, has_scanned) in [(1, false), (2, true)] {
+        let vms = vec![(vm_uid(1), VmReport::Seen(guess.clone()))];
+        let report = Box::new(Report { vms, ..crate::testing::scan_report(number, has_scanned) });
+        let Ok(super::SessionAction::Propose { bodies, .. }) = session.handle(ToController::Report(report)) else {
+            panic!("expected a proposal")
+        };
+        assert!(matches!(&bodies[..], [Body::ReportHost { report, .. }] if report.vms.is_empty() != has_scanned));
+        assert_eq!(session.needs_full_report(&view), has_scanned);
+    }
+}

@@ -259,3 +259,18 @@ fn last_run_end_and_stop_reason_are_shown() {
     world.apply_ok(Body::StopVm { vm, force: false, expect: Precondition::default() });
     assert_eq!(phase_and_message(&world, vm), (VmPhase::Stopped, String::new()));
 }
+
+#[test]
+fn vm_on_a_host_without_a_scan_is_unknown_and_unchanged() {
+    let (mut world, vm, ..) = world_with_placed_vm();
+    world.apply_ok(Body::StopVm { vm, force: false, expect: Precondition::default() });
+    let (epoch, plug_count) = (world.current_assignment(vm).epoch, world.current_vm(vm).plug_count);
+    let stopped = Observed { plug_count, ..observed(epoch, DomainState::Stopped(StopReason::NeverStarted)) };
+    report_observed(&mut world, vm, stopped);
+    let target = crate::admit::Target::named("default", world.current_vm(vm).meta.name.as_str());
+    for (has_scanned, phase, code) in [(false, VmPhase::Unknown, Some("BE-2015")), (true, VmPhase::Stopped, None)] {
+        world.apply_ok(report_host_command(1, crate::testing::scan_report(3, has_scanned)));
+        assert_eq!(phase_and_message(&world, vm).0, phase);
+        assert_eq!(crate::admit::rename_vm(&world.cluster, &target, "new").err().map(|error| error.code), code);
+    }
+}

@@ -3,7 +3,7 @@
 //! Only the leader knows the progress of the others, so a follower passes the request on to it. Without a leader, a member
 //! answers with what it knows. What only a member itself knows, such as a failing disk, is requested from that member.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use berth_control::Consistency;
 use berth_model::access::Right;
@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status};
 
 use super::super::{ServiceContext, caller, error};
 use super::warnings::{self, SILENT_AFTER_MS};
+use crate::expiry;
 
 /// Marks a request that was passed on, so that it is not passed on again.
 const FORWARDED_HEADER: &str = "berth-passed-on";
@@ -37,12 +38,19 @@ pub(super) async fn get_cluster_status(
     let applied = shared.cluster_handle.applied_state();
     applied.authorise(&actor, Right::ClusterRead, None).map_err(|denied| error::status(denied.into()))?;
     let is_forwarded = request.metadata().contains_key(FORWARDED_HEADER);
+    // Added by the member that the client has called, because only that one knows the client's rights.
+    let expiring = expiry::expiring_in_state(&applied, SystemTime::now())
+        .into_iter()
+        .filter(|expiry| !is_forwarded && applied.is_allowed(&actor, expiry.kind.right(), None))
+        .map(|expiry| expiry.into_warning(""))
+        .collect::<Vec<_>>();
     let freshness = caller::consistency(request.get_ref().consistency);
     let leadership = shared.cluster_handle.leadership();
     if let Some(leader) = leadership.leader_api.filter(|_| !leadership.is_leader && !is_forwarded)
         && let Ok(mut answer) = query_leader(shared, &leader, freshness).await
     {
         answer.answered_by.clone_from(&shared.own_member.name);
+        answer.warnings.extend(expiring);
         return Ok(answer);
     }
     let view = shared.cluster_handle.view(freshness).await.map_err(error::status)?;
@@ -60,6 +68,12 @@ pub(super) async fn get_cluster_status(
         member: String::new(),
         message,
     }));
+    all.extend(shared.cluster_handle.other_machines().iter().map(|(host, machine)| v1::Warning {
+        kind: "OtherMachine".into(),
+        member: String::new(),
+        message: machine.describe(host),
+    }));
+    all.extend(expiring);
     Ok(v1::ClusterStatus {
         cluster: info.map(|info| info.id.to_string()).unwrap_or_default(),
         incarnation: info.map(|info| info.incarnation.0).unwrap_or_default(),
@@ -177,6 +191,8 @@ pub(in crate::grpc) fn own_status(shared: &ServiceContext) -> v1::GetOwnStatusRe
     let unavailable_reason = crate::health::unavailable_reason(&log.state).unwrap_or_default();
     let role = if unavailable_reason.is_empty() { member.role } else { v1::MemberRole::Failed.into() };
     let own_warnings = log.warnings.iter().filter(|warning| warnings::is_local(warning));
+    let name = &shared.own_member.name;
+    let expiring = shared.certificates.expiring(SystemTime::now()).into_iter().map(|expiry| expiry.into_warning(name));
     v1::GetOwnStatusResponse {
         member: Some(v1::Member {
             trouble: unavailable_reason,
@@ -185,7 +201,7 @@ pub(in crate::grpc) fn own_status(shared: &ServiceContext) -> v1::GetOwnStatusRe
             store_limit_bytes: Some(shared.store_limit),
             ..member
         }),
-        warnings: own_warnings.map(|warning| warnings::log_warning_to_wire(warning, &shared.own_member.name)).collect(),
+        warnings: own_warnings.map(|warning| warnings::log_warning_to_wire(warning, name)).chain(expiring).collect(),
         sealing_key: shared.sealing_key.stored_key_id(),
     }
 }

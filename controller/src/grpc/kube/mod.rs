@@ -10,7 +10,7 @@ use std::future::ready;
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use berth_control::Consistency;
 use berth_kube::{Api, Client, Journal, RequestBody, RequestKind, Status};
@@ -18,7 +18,7 @@ use berth_model::{Actor, ActorRole};
 use berth_pki::{AcceptedAny, Role, Token};
 use futures::future::{BoxFuture, Either};
 use futures::{FutureExt as _, Stream, StreamExt as _};
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, WARNING};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::server::conn::http1;
@@ -151,7 +151,11 @@ impl Server {
             // A watch counts until its last event.
             Ok(response.map(|body| body.map_frame(move |frame| (frame, &permit).0).boxed_unsync()))
         };
-        let response = handling.await.unwrap_or_else(|status: Status| status.to_response());
+        let mut response = handling.await.unwrap_or_else(|status: Status| status.to_response());
+        let warning = self.expiry_warning(&info, bearer.as_deref());
+        if let Some(value) = warning.and_then(|text| format!("299 - \"{text}\"").parse().ok()) {
+            response.headers_mut().append(WARNING, value);
+        }
         self.0.context.request_counter.0.record_kube_request(kind, response.status().as_u16(), started.elapsed());
         let outcome = match response.status().as_u16() {
             401 => "BE-4001",
@@ -170,6 +174,19 @@ impl Server {
             ..AccessLogEntry::default()
         });
         response
+    }
+
+    /// For kubectl to print. A kubeconfig has a copy of the certificate, which a renewal does not change.
+    fn expiry_warning(&self, info: &ConnectionInfo, bearer: Option<&str>) -> Option<String> {
+        if let Some(certificate) = &info.certificate {
+            let when = certificate.validity.expiry_warning(SystemTime::now())?;
+            return Some(format!(
+                "the certificate in your kubeconfig {when}; run 'berth auth renew', then 'berth kubeconfig'"
+            ));
+        }
+        let (token, view) = (bearer?.parse::<Token>().ok()?, self.0.context.cluster_handle.applied_state());
+        let stored = view.tokens.get(token.name.as_str()).filter(|stored| stored.hash == token.secret_hash())?;
+        crate::expiry::token_warning(stored, SystemTime::now())
     }
 
     /// None without valid credentials. Controllers and hosts have none for this API.

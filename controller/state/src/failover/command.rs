@@ -2,6 +2,7 @@
 
 use berth_model::access::Right;
 use berth_model::failover::{Bmc, BmcCheck, FailoverSettings, FenceDelay, FenceProof, Protection};
+use berth_model::host::OtherMachine;
 use berth_model::{HostUid, Millis, Name, Revision, Timestamp};
 
 use crate::{Body, Precondition};
@@ -61,6 +62,11 @@ pub enum FailoverCommand {
         fence: Revision,
         proof: FenceProof,
     },
+    /// The leader has refused a machine that claims to be this host, or no longer hears from one.
+    NoteOtherMachine {
+        host: HostUid,
+        machine: Option<OtherMachine>,
+    },
 }
 
 impl From<FailoverCommand> for Body {
@@ -84,6 +90,7 @@ impl FailoverCommand {
             Self::NoteDelay { .. } => "NoteFenceDelay",
             Self::Fence { .. } => "FenceHost",
             Self::CompleteFence { .. } => "CompleteFence",
+            Self::NoteOtherMachine { .. } => "NoteOtherMachine",
         }
     }
 
@@ -104,6 +111,7 @@ impl FailoverCommand {
             | Self::UpdateGuard { .. }
             | Self::NoteBmc { .. }
             | Self::NoteDelay { .. }
+            | Self::NoteOtherMachine { .. }
             | Self::Fence { .. }
             | Self::CompleteFence { .. } => return None,
         })

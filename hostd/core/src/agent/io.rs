@@ -31,6 +31,8 @@ pub struct Identity {
     pub start_id: u64,
     /// Version of the program.
     pub version: String,
+    /// From the firmware or the configuration. By it, the leader tells this machine from one with a copy of its disk.
+    pub machine_uuid: Option<String>,
 }
 
 /// Result of a step.
@@ -93,8 +95,6 @@ pub enum Input {
         event: MigrationEvent,
     },
     Keeper(KeeperEvent),
-    /// The UUID of the machine, before the first inventory.
-    MachineUuid(String),
     /// The machine is shutting down or rebooting. Answered by [`Output::VmsShutDown`].
     HostShutdown,
     /// The daemon is stopping: no more steps and no session. VMs keep running.

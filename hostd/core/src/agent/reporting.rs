@@ -135,7 +135,7 @@ impl Agent {
         let mut vms = self.vm_reports.take().unwrap_or_default();
         for vm in self.vms_to_plan.keys() {
             let Some(entry) = self.ledger.entries().get(vm) else { continue };
-            if self.is_awaited(entry) {
+            if self.has_no_state(entry, vms.get(vm)) {
                 self.transient_since.remove(vm);
                 self.has_changes |= vms.remove(vm).is_some();
                 continue;
@@ -153,7 +153,7 @@ impl Agent {
             }
         }
         if cfg!(debug_assertions) {
-            let entries = || self.ledger.entries().iter().filter(|(_, entry)| !self.is_awaited(entry));
+            let entries = || self.ledger.entries().iter().filter(|(vm, entry)| !self.has_no_state(entry, vms.get(*vm)));
             for (vm, entry) in entries() {
                 let reported = vms.get(vm).map(|report| &**report);
                 assert_eq!(
@@ -209,6 +209,15 @@ impl Agent {
             }
         }
         self.vm_reports = Some(vms);
+    }
+
+    /// Whether a VM is left out of reports: its guest has not arrived yet, or no scan has shown whether it runs, as an
+    /// adopted orphan may (invariant: Unknown is not absent).
+    fn has_no_state(&self, entry: &LedgerEntry, before: Option<&Arc<VmReport>>) -> bool {
+        let is_unseen = matches!(entry, LedgerEntry::Present(_))
+            && self.scans.latest.is_none()
+            && !matches!(before.map(AsRef::as_ref), Some(VmReport::Seen(_)));
+        is_unseen || self.is_awaited(entry)
     }
 
     fn build_vm_report(

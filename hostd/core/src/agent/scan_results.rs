@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use berth_model::condition::{self, Condition, ConditionStatus};
+use berth_model::host::Host;
 use berth_model::vm::DomainState;
 use berth_model::{Millis, Timestamp, VmUid};
 
@@ -165,7 +166,7 @@ impl Agent {
     }
 
     fn set_scan_condition(&mut self, status: ConditionStatus, reason: &str, message: String, since: Timestamp) {
-        let (kind, reason) = ("DomainsSeen".into(), reason.into());
+        let (kind, reason) = (Host::SCAN_CONDITION.into(), reason.into());
         self.has_changes |= condition::set(&mut self.conditions, Condition { kind, status, reason, message, since });
     }
 }

@@ -31,6 +31,23 @@ fn vm_is_prepared_started_and_reported_running() {
 }
 
 #[test]
+fn new_vm_is_not_reported_without_a_scan() {
+    let mut world = World::new();
+    world.run_until_idle();
+    world.send_input(Input::DomainEvent);
+    let scan = world.pending.iter().position(|work| matches!(work, PendingWork::Scan(_)));
+    world.finish_work(scan.unwrap(), WorkResult::Unreachable);
+    world.commit_report();
+    world.update_entry(vm(1), |epoch, _| Some(halted_entry(1, epoch)));
+    world.finish_all_work();
+    world.commit_report();
+    assert_eq!(world.reported_vms.get(&vm(1)), None);
+    world.advance_time(2000);
+    world.run_until_idle();
+    assert_eq!(reported_state(&world, 1), DomainState::Stopped(StopReason::NeverStarted));
+}
+
+#[test]
 fn start_follows_prepare_without_a_scan() {
     let mut world = World::new();
     world.run_until_idle();

@@ -21,6 +21,7 @@ fn hello() -> Hello {
         boot: BootId("b".into()),
         start: 1,
         version: "0.1.0".into(),
+        machine_uuid: None,
     }
 }
 

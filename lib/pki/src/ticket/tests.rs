@@ -1,7 +1,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::ca::{Authority, IssuedCertificate, Validity};
+use crate::ca::{Authority, IssuedCertificate};
+use crate::validity::Validity;
 
 /// The tests use the current time, because the certificates are valid from now.
 fn now_ms() -> u64 {

@@ -455,6 +455,7 @@ pub(super) fn hello() -> BoxedStrategy<Hello> {
             address,
             boot: BootId(boot),
             start,
+            machine_uuid: (start % 2 == 0).then(|| version.clone()),
             version,
         })
         .boxed()

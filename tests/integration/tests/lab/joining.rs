@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::SystemTime;
 
-use berth_integration::{Cli, World, is_process_running, run_hostd, wait_until};
+use berth_integration::{Cli, World, is_process_running, run_controller, run_hostd, wait_until};
 use berth_pki::{ConnectionProblem, Credentials, Identity, Role, Validity};
 use berth_proto::v1;
 
@@ -171,6 +171,28 @@ async fn tokens_authenticate_users_and_programs() {
         Some(4),
         "a certificate of the deleted account must not work for the new one"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn root_on_a_controller_lets_the_admin_back_in() {
+    let world = World::up(0).await;
+    world.cli().run_ok(&["account", "create", "admin", "--role", "cluster-admin"]).await;
+    let config = world.lab().member_dir("c2").unwrap().join("controller.toml");
+    let invited = run_controller(&["invite-admin", "--config", &config.display().to_string()]).await;
+    assert_eq!(invited.exit, Some(0), "{invited:#?}");
+    let home = tempfile::tempdir().unwrap();
+    let admin = Cli::new(home.path().join("config.yaml"));
+    let (token, endpoint) = (option_value(&invited.out, "--token"), option_value(&invited.out, "--endpoint"));
+    admin.run_ok(&["login", "--token", token, "--endpoint", endpoint]).await;
+    let audited = admin.run_ok(&["audit", "list", "--actor", "controller/c2"]).await;
+    assert!(audited.contains("invite-admin-"), "{audited}");
+
+    // The commands that would lock this administrator out again.
+    admin.run_ok(&["account", "create", "bo", "--role", "cluster-admin"]).await;
+    admin.run(&["auth", "revoke", "operator/admin"]).await.assert_failed(1, "BE-2056");
+    admin.run_ok(&["authority", "replace"]).await;
+    let refused = admin.run(&["authority", "retire", "--leave-behind"]).await;
+    assert!(refused.exit == Some(1) && refused.err.contains("berth auth renew"), "{refused:#?}");
 }
 
 /// Replaces a member's certificate by one that expires soon.

@@ -217,6 +217,7 @@ impl World {
             boot_id: BootId(format!("boot-{}", host.boots)),
             start_id: daemon_start,
             version: "simulated".into(),
+            machine_uuid: self.settings.failover.is_some().then(|| machine_uuid(number)),
         };
         let options = Options::new((0..MEMBER_COUNT).map(member::api_address).collect());
         let ledger_for_bug =
@@ -226,7 +227,7 @@ impl World {
         let current = host.daemon_start_count;
         self.checker.record_event(format_args!("daemon of host {number} starts, boot {boots}"));
         if self.settings.failover.is_some() {
-            self.feed_agent(number, Input::MachineUuid(machine_uuid(number)));
+            self.feed_agent(number, Input::Tick);
             self.reset_keeper_link(number);
         }
         self.feed_agent(number, Input::Inventory(Box::new(inventory)));

@@ -56,6 +56,11 @@ pub(super) fn execute(
                 failover.delay = (liveness != Liveness::Alive).then_some(*delay);
             })
         }
+        FailoverCommand::NoteOtherMachine { host, machine } => {
+            change_host(cluster, changes, *host, Precondition::default(), |failover, _| {
+                failover.other_machine.clone_from(machine);
+            })
+        }
         FailoverCommand::Fence { host } => fence::begin(cluster, changes, *host),
         FailoverCommand::CompleteFence { host, fence, proof } => {
             fence::complete(cluster, changes, *host, *fence, *proof)

@@ -1,7 +1,7 @@
 //! Layouts of failover: its settings, its commands, and what hosts report.
 
 use berth_model as model;
-use berth_model::{HostUid, Millis, Name, Revision, Timestamp, Uid};
+use berth_model::{BootId, HostUid, Millis, Name, Revision, Timestamp, Uid};
 use berth_stored::{stored_enum, stored_struct};
 
 use super::Tags;
@@ -31,6 +31,7 @@ stored_enum! {
         NoteDelay { host: HostUid, delay: FenceDelay },
         Fence { host: HostUid },
         CompleteFence { host: HostUid, fence: Revision, proof: FenceProof },
+        #[since(4)] NoteOtherMachine { host: HostUid, machine: Option<OtherMachine> },
     }
 }
 
@@ -57,7 +58,9 @@ stored_struct! {
         keeper: KeeperStatus,
         guard: Option<Guard>,
         fence: Option<Fence>,
-        delay: Option<FenceDelay>,
+        delay: Option<FenceDelay>;
+        #[tag(1560, since = 4)] other_machine: Option<OtherMachine>,
     }
+    OtherMachine = model::host::OtherMachine { address: String, boot: BootId, machine_uuid: Option<String>, is_copy: bool }
     FailoverReport = model::failover::FailoverReport { keeper: Option<KeeperStatus>, machine_uuid: Option<String> }
 }

@@ -78,3 +78,24 @@ fn failover_golden_bytes() {
     write_snapshot(cluster, &mut snapshot).unwrap();
     assert_eq!(&read_snapshot(&mut &snapshot[..]).unwrap(), cluster);
 }
+
+#[test]
+fn other_machine_needs_cluster_version_4() {
+    let boot = berth_model::BootId("b".into());
+    let machine = berth_model::host::OtherMachine { address: "a".into(), boot, machine_uuid: None, is_copy: true };
+    let body = Body::from(FailoverCommand::NoteOtherMachine { host: host_uid(1), machine: Some(machine.clone()) });
+    assert_eq!(body.required_cluster_version(), 4);
+    let command = Command { request: None, actor: berth_model::Actor::leader(), body: body.clone() };
+    let batch = Batch { proposed_at: NOW, commands: vec![command] };
+    let bytes = encode_batch(&batch).unwrap();
+    assert!(bytes.ends_with(&[1, 1, b'a', 1, b'b', 0, 1]), "{bytes:?}");
+    assert_eq!(decode_batch(&bytes).unwrap(), batch);
+
+    let mut world = World::with_version(4);
+    world.add_host(1, berth_model::testing::MachineShape::with_cores(2).inventory());
+    world.apply_ok(body);
+    let mut snapshot = Vec::new();
+    write_snapshot(&world.cluster, &mut snapshot).unwrap();
+    let read = read_snapshot(&mut &snapshot[..]).unwrap();
+    assert_eq!(read.hosts[&host_uid(1)].failover.other_machine, Some(machine));
+}

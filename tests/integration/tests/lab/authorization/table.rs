@@ -523,6 +523,7 @@ pub(super) fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, St
         row!("PeerService/IssueTicket", Programs, IssueTicketRequest {}),
         row!("PeerService/GetOwnStatus", Programs, GetOwnStatusRequest {}),
         row!("PeerService/GetAccesses", Programs, GetAccessesRequest {}),
+        row!("PeerService/InviteAdmin", Programs, InviteAdminRequest {}),
         row!("PeerService/ReadSystem", Programs, ReadSystemRequest {}),
         row!("PeerService/OrderUpdate", Programs, OrderUpdateInput {}),
     ]
