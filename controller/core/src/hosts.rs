@@ -111,6 +111,20 @@ impl SessionRegistry {
     }
 }
 
+/// Unregisters a session also if its task is cancelled, as it is when the host closes the connection.
+struct Registration<'a> {
+    registry: &'a SessionRegistry,
+    host: HostUid,
+    name: &'a Name,
+    superseded: &'a Arc<Notify>,
+}
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        self.registry.unregister(self.host, self.name, self.superseded);
+    }
+}
+
 /// How long a host may take to send its Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -182,6 +196,8 @@ impl Control {
         tracing::info!(host.name = certified_name, host.id = %session.host(), boot = %hello.boot, "host session started");
         // Close the older session before this host receives anything that allows VM starts.
         let superseded = self.sessions.register(session.host(), session.name());
+        let registration =
+            Registration { registry: &self.sessions, host: hello.host, name: &hello.name, superseded: &superseded };
         let subscription = self.state_readers.subscriptions.subscribe(session.host());
         self.last_heartbeats.record(session.host(), self.environment.uptime());
         send(outbound, welcome).await;
@@ -201,7 +217,7 @@ impl Control {
             }
             ended = self.run_session(&mut session, inbound, outbound, &subscription, &mut leadership, &leadership_at_start) => ended,
         };
-        self.sessions.unregister(session.host(), session.name(), &superseded);
+        drop(registration);
         if let Err(error) = &ended {
             send(outbound, handshake::closing_message(error)).await;
         }

@@ -88,6 +88,15 @@ async fn controller_addresses_are_sent_when_they_change() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn cancelled_session_is_unregistered() {
+    let member = Member::new();
+    let host = connect_host(&member).await;
+    host.task.abort();
+    assert!(host.task.await.is_err());
+    assert_eq!(member.cluster_handle.host_session_count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn newer_session_closes_older_one() {
     let mut world = World::new();
     world.add_host(1, MachineShape::with_cores(8).inventory());
