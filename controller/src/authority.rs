@@ -38,6 +38,17 @@ pub(crate) fn default_validity(role: Role) -> Validity {
     Validity::for_days(SystemTime::now(), validity_days(role))
 }
 
+/// The same in a running cluster. It begins at the last confirmed time, so that a certificate from a clock that is ahead still
+/// works after the correction.
+pub(crate) fn validity_in_cluster(control: &Control, role: Role) -> Validity {
+    let (now, confirmed_at) = (control.now(), control.applied_state().time.confirmed_at);
+    let starting_at = |time: berth_model::Timestamp| {
+        Validity::for_days(SystemTime::UNIX_EPOCH + Duration::from_millis(time.as_millis()), validity_days(role))
+    };
+    let start = if confirmed_at.as_millis() == 0 { now } else { confirmed_at.min(now) };
+    Validity { not_before: starting_at(start).not_before, ..starting_at(now) }
+}
+
 /// Validity of certificates from single sign-on: a working day. People then log in at the provider again, so those who have
 /// left the organisation lose access.
 pub(crate) const LOGIN_LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
@@ -367,7 +378,7 @@ fn renew(
         address: Some(address),
         shared_addresses,
         request: request.der(),
-        validity: default_validity(Role::Controller),
+        validity: validity_in_cluster(control, Role::Controller),
         issued_at_revision: view.revision,
     };
     let (ca, certificate) = issue(control, view, &params)?;

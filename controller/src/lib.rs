@@ -7,6 +7,7 @@ mod access_log;
 pub mod arguments;
 mod authority;
 mod browser_certificate;
+mod clocks;
 pub mod config;
 mod connector;
 mod consensus;

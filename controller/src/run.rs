@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::access_log::AccessLog;
 use crate::authority;
 use crate::browser_certificate;
+use crate::clocks::Clocks;
 use crate::config::Config;
 use crate::connector::{TlsConnector, incoming};
 use crate::consensus::RaftConsensus;
@@ -121,6 +122,9 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         "sealing key",
         sealing::follow_key_replacements(key.clone(), control.clone(), log.clone(), peers.clone()),
     );
+    let clocks =
+        Clocks { control: control.clone(), log: log.clone(), peers: peers.clone(), own_name: config.name.to_string() };
+    tasks.spawn_endless("comparison of clocks", clocks.compare_periodically());
     tasks.spawn("comparison of digests", divergence::compare_periodically(control.clone(), log.clone(), peers, halt));
 
     metrics::register(&metrics, &log, &control, &credentials);

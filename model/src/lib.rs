@@ -46,5 +46,5 @@ pub use id::{BootId, ClusterId, HostUid, ImageUid, NetworkUid, RequestId, Uid, V
 pub use meta::Meta;
 pub use name::Name;
 pub use sealed::Sealed;
-pub use time::{Millis, Timestamp};
+pub use time::{Millis, Moment, Timestamp};
 pub use units::{Bytes, PageSize};

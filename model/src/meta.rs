@@ -47,6 +47,11 @@ pub struct Meta {
 }
 
 impl Meta {
+    /// Its time of creation, and a revision at which it existed.
+    pub const fn moment(&self) -> crate::Moment {
+        crate::Moment { time: self.created_at, revision: self.revision }
+    }
+
     /// Maximum number of labels of an object, so that it stays small in the log.
     pub const MAX_LABELS: usize = 64;
     /// Label that protects a VM against deletion, unless its value is `false`. KubeVirt uses the same.

@@ -206,6 +206,8 @@ pub struct Project {
     pub quota: Quota,
     /// For new VMs that do not choose their protection.
     pub default_protection: crate::failover::Protection,
+    /// The revision that has created it; from cluster version 4 on.
+    pub first_revision: Option<crate::Revision>,
 }
 
 /// By how much a request would exceed a quota.
@@ -266,6 +268,7 @@ mod tests {
             meta,
             quota: Quota::from([(QuotaResource::Cpus, 4), (QuotaResource::Networks, 0)]),
             default_protection: crate::failover::Protection::Off,
+            first_revision: None,
         };
         let with = |cpus| Usage::from_amounts([(QuotaResource::Cpus, cpus), (QuotaResource::Vms, cpus)]);
         assert_eq!(project.find_quota_excess(&with(3), &with(4)), None);

@@ -9,6 +9,13 @@ use serde::{Deserialize, Serialize};
 #[serde(transparent)]
 pub struct Timestamp(u64);
 
+/// A point in the history of the cluster. The revision orders it; the time may be from a wrong clock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Moment {
+    pub time: Timestamp,
+    pub revision: crate::Revision,
+}
+
 impl Timestamp {
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis)
@@ -21,6 +28,16 @@ impl Timestamp {
     #[must_use]
     pub const fn plus(self, span: Millis) -> Self {
         Self(self.0.saturating_add(span.0))
+    }
+
+    #[must_use]
+    pub const fn minus(self, span: Millis) -> Self {
+        Self(self.0.saturating_sub(span.0))
+    }
+
+    /// For waits: a time that a wrong clock has put into the future must not prolong them.
+    pub const fn distance(self, other: Self) -> Millis {
+        Millis(self.0.abs_diff(other.0))
     }
 
     /// Time that has passed since `earlier`; zero if that is later.

@@ -49,6 +49,28 @@ tests:
               runbook: docs/runbooks/BerthSlowDisk.md
   - interval: 1m
     input_series:
+      - { series: 'berth_clocks_wrong{instance="c1:7442",job="berth-controller"}', values: '1x15' }
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: BerthClockWrong
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 'A clock in the cluster is wrong, or the time has jumped'
+              runbook: docs/runbooks/BerthClockWrong.md
+  - interval: 1m
+    input_series:
+      - { series: 'berth_time_settled{instance="c1:7442",job="berth-controller"}', values: '0x15' }
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: BerthClockWrong
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 'A clock in the cluster is wrong, or the time has jumped'
+              runbook: docs/runbooks/BerthClockWrong.md
+  - interval: 1m
+    input_series:
       - { series: 'berth_raft_full{instance="c1:7442",job="berth-controller"}', values: '1x10' }
     alert_rule_test:
       - eval_time: 3m
@@ -500,6 +522,7 @@ tests:
       - { eval_time: 50m, alertname: BerthNoLeader, exp_alerts: [] }
       - { eval_time: 50m, alertname: BerthLogBehind, exp_alerts: [] }
       - { eval_time: 50m, alertname: BerthSlowDisk, exp_alerts: [] }
+      - { eval_time: 50m, alertname: BerthClockWrong, exp_alerts: [] }
       - { eval_time: 50m, alertname: BerthLogFull, exp_alerts: [] }
       - { eval_time: 50m, alertname: BerthCertificateExpires, exp_alerts: [] }
       - { eval_time: 50m, alertname: BerthVmWaits, exp_alerts: [] }

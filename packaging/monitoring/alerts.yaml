@@ -35,6 +35,14 @@ groups:
         annotations:
           summary: 'The disk of controller {{ $labels.instance }} is too slow'
           runbook: docs/runbooks/BerthSlowDisk.md
+      - alert: BerthClockWrong
+        expr: 'max(berth_clocks_wrong) > 0 or max(berth_time_settled) == 0'
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A clock in the cluster is wrong, or the time has jumped'
+          runbook: docs/runbooks/BerthClockWrong.md
       - alert: BerthLogFull
         expr: 'berth_raft_full == 1'
         for: 1m

@@ -38,6 +38,7 @@ use berth_state::requests::Lookup;
 use berth_state::{Batch, Body, Cluster, Command, CommandAnswer, Outcome, Rejection, may_ask};
 
 use crate::admit::{self, Target};
+use crate::clock::CorrectedEnvironment;
 use crate::error::{Error, ErrorKind};
 use crate::ports::{Consensus, ConsensusError, Environment, Leadership, Seal};
 use crate::publish::StateReaders;
@@ -108,6 +109,8 @@ impl Answer {
 pub struct Control {
     pub(crate) consensus: Arc<dyn Consensus>,
     pub(crate) environment: Arc<dyn Environment>,
+    /// The same as `environment`.
+    pub(crate) corrected: Arc<CorrectedEnvironment>,
     pub(crate) seal: Arc<dyn Seal>,
     pub(crate) state_readers: StateReaders,
     pub(crate) last_heartbeats: crate::hosts::LastHeartbeats,
@@ -135,9 +138,11 @@ impl Control {
         seal: Arc<dyn Seal>,
         views: StateReaders,
     ) -> Self {
+        let corrected = Arc::new(CorrectedEnvironment::new(environment));
         Self {
             consensus,
-            environment,
+            environment: corrected.clone(),
+            corrected,
             seal,
             state_readers: views,
             last_heartbeats: crate::hosts::LastHeartbeats::default(),

@@ -33,6 +33,7 @@ mod run;
 mod search;
 mod state_backups;
 mod streams;
+mod time_checks;
 mod updates;
 
 use std::sync::Arc;
@@ -69,6 +70,7 @@ pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLi
         AnyDuty::new(backup_schedules::BackupSchedules::default()),
         AnyDuty::new(state_backups::StateBackups::default()),
         AnyDuty::new(pool_images::PoolImages::default()),
+        AnyDuty::new(time_checks::TimeChecks::default()),
     ]
 }
 

@@ -11,6 +11,7 @@ pub mod browse;
 pub mod capacity;
 pub mod ceph;
 pub mod checkpoints;
+pub mod clock;
 pub mod credentials;
 pub mod desired;
 pub mod drain;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use berth_model::access::{Account, Right};
 use berth_model::network::{AddressPoolSpec, NetworkObjectKind};
-use berth_model::{Actor, Meta, Name, Timestamp};
+use berth_model::{Actor, Meta, Moment, Name};
 use berth_state::network_objects::right_to_change;
 use berth_state::{Cluster, Rejection};
 
@@ -34,7 +34,7 @@ impl Reader {
 
     /// Whether the caller may read the history of this project as it was at that time; see
     /// [`Cluster::may_read_history`].
-    pub fn may_read_history(&self, right: Right, project: &Name, then: Timestamp) -> bool {
+    pub fn may_read_history(&self, right: Right, project: &Name, then: Moment) -> bool {
         self.view.may_read_history(&self.actor, right, project, then)
     }
 

@@ -312,7 +312,7 @@ fn permits(rule: &Value, access: &Access) -> bool {
 
 /// Whether a list or watch that was allowed shows this source. An earlier project may have had the same name.
 pub(crate) fn may_see(view: &Cluster, actor: &Actor, resource: Resource, key: &Key, source: &Source) -> bool {
-    resource.read_right().is_none_or(|right| view.may_read_history(actor, right, &key.project, source.created_at()))
+    resource.read_right().is_none_or(|right| view.may_read_history(actor, right, &key.project, source.moment()))
         && Confinement::of(view, actor).is_none_or(|confinement| confinement.sees(resource, source))
 }
 

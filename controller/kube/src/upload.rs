@@ -52,6 +52,9 @@ pub(crate) struct UploadToken {
     project: Name,
     volume: Name,
     issued_at: Timestamp,
+    /// Release 0.3 has left it out.
+    #[serde(default)]
+    issued_in: berth_model::Revision,
 }
 
 /// All controllers derive the same one from the sealing key.
@@ -72,12 +75,13 @@ impl UploadToken {
         let (claims, signature) = text.strip_prefix(TOKEN_PREFIX)?.split_once('.')?;
         let [claims, signature] = [claims, signature].map(|part| BASE64_URL_SAFE_NO_PAD.decode(part).ok());
         hmac::verify(&signing_key(seal), claims.as_ref()?, &signature?).ok()?;
-        serde_json::from_slice::<Self>(&claims?).ok().filter(|token| now.since(token.issued_at) < TOKEN_LIFETIME)
+        serde_json::from_slice::<Self>(&claims?).ok().filter(|token| now.distance(token.issued_at) < TOKEN_LIFETIME)
     }
 
     fn find(&self, view: &Cluster) -> Result<std::sync::Arc<KubeObject>> {
         // This also tells a later project with the same name apart.
-        if !view.may_read_history(&self.actor, Right::VolumeCreate, &self.project, self.issued_at) {
+        let issued = berth_model::Moment { time: self.issued_at, revision: self.issued_in };
+        if !view.may_read_history(&self.actor, Right::VolumeCreate, &self.project, issued) {
             return Err(Status::new(403, format!("an upload requires the right {}", Right::VolumeCreate)));
         }
         upload::find(view, &self.project, &self.volume)
@@ -117,6 +121,7 @@ impl Api {
             project: target.namespace.clone().unwrap_or_else(Name::default_project),
             volume: parse_name(request["spec"]["pvcName"].text(), "spec.pvcName")?,
             issued_at: self.control.now(),
+            issued_in: self.control.applied_state().revision,
         };
         request["status"] = json!({"token": token.sign(self.control.seal())});
         Ok(response::json(201, &request))

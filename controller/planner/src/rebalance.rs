@@ -132,7 +132,7 @@ struct Search<'a> {
 fn has_rested(view: &Cluster, vm: &Vm, assignment: &Assignment) -> bool {
     let last_migration = view.last_migration(vm.uid()).map(|migration| migration.state_since);
     let last_move = assignment.at.max(last_migration.unwrap_or_default());
-    last_move.plus(MIN_PLACEMENT_AGE) <= view.last_entry_time
+    last_move.distance(view.last_entry_time) >= MIN_PLACEMENT_AGE
         && view.active_migration(vm.uid()).is_none()
         && !vm.meta.is_deleting()
 }

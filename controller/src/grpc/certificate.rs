@@ -113,7 +113,8 @@ impl CertificateService for Service {
         let certified = Identity::new(cluster, authority::certificate_role(subject.role), &*subject.name).map_err(
             |issue_error| to_status(Code::InvalidArgument, "BE-1001", format!("who.name: {issue_error}"), None),
         )?;
-        let (own_member, validity) = (self.joining_member(&subject)?, authority::default_validity(certified.role()));
+        let (own_member, validity) =
+            (self.joining_member(&subject)?, authority::validity_in_cluster(&self.0.cluster_handle, certified.role()));
         let address = self.server_address(&view, &certified, &client_address);
         self.issue(&view, &certified, address.as_deref(), &request, validity, Revision(0))?;
         let joined = match self.0.cluster_handle.redeem_join_token(subject.clone(), presented).await {
@@ -217,7 +218,7 @@ impl CertificateService for Service {
         let view = self.0.cluster_handle.view(Consistency::Linearizable).await.map_err(error::status)?;
         // Closes this connection if the client was revoked a moment ago.
         authority::apply_revocations(&view, &self.0.credentials);
-        let validity = authority::default_validity(subject.role());
+        let validity = authority::validity_in_cluster(&self.0.cluster_handle, subject.role());
         let address = self.server_address(&view, &subject, &auth::client_address(&request));
         let request = request.into_inner().request;
         let certificate = self.issue(&view, &subject, address.as_deref(), &request, validity, view.revision)?;

@@ -260,7 +260,7 @@ impl HistoryService for Service {
         let (events, more) = run_query(view, move |view| {
             let (mut changes, more) = history::vm_changes(view, &project, &queries, limit)?;
             let count = changes.len();
-            changes.retain(|change| history_reader.may_read_history(Right::VmRead, &project, change.record.changed_at));
+            changes.retain(|change| history_reader.may_read_history(Right::VmRead, &project, change.record.moment()));
             let events = events::list_events(view, &changes, more || changes.len() < count).into_iter();
             Ok((events.map(event_to_wire).collect::<Vec<_>>(), more))
         })
@@ -325,13 +325,13 @@ impl HistoryService for Service {
         // An image may belong to a project, which is known only now.
         let is_own_image = then.as_ref().is_some_and(|then| {
             matches!(&then.object, StoredObject::Image(image) if Image::owner(&image.meta)
-                .is_some_and(|owner| reader.may_read_history(Right::HistoryRead, owner, then.created_at())))
+                .is_some_and(|owner| reader.may_read_history(Right::HistoryRead, owner, then.moment())))
         });
         if kind == ObjectKind::Image && !is_own_image {
             reader.authorise_cluster_wide(Right::HistoryRead).map_err(error::status)?;
         }
         let is_visible = |then: &PastObject| {
-            !kind.is_in_project() || reader.may_read_history(Right::HistoryRead, &project, then.created_at())
+            !kind.is_in_project() || reader.may_read_history(Right::HistoryRead, &project, then.moment())
         };
         let Some(then) = then.filter(is_visible) else {
             let kind = if kind == ObjectKind::Vm { "VM" } else { kind.name() };

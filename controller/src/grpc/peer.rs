@@ -186,7 +186,7 @@ async fn sign_ticket(
         _ if right == Right::ConsoleRead => {}
         _ => return Err(unavailable("it is not running".into())),
     }
-    let now = crate::environment::now();
+    let now = shared.cluster_handle.now();
     let random = berth_control::Environment::random(&crate::environment::SystemEnvironment);
     let expires_at_ms = now.as_millis() + ticket::MAX_TTL_MS;
     let ticket = Ticket {

@@ -39,7 +39,7 @@ struct Filter {
 
 impl Filter {
     fn matches(&self, view: &Cluster, vm: &Vm) -> bool {
-        view.may_read_history(&self.actor, Right::VmRead, &vm.meta.project, vm.meta.created_at)
+        view.may_read_history(&self.actor, Right::VmRead, &vm.meta.project, vm.meta.moment())
             && self.project.as_ref().is_none_or(|project| *project == vm.meta.project)
             && (self.name.is_empty() || vm.meta.name.as_str() == self.name)
             && self.selector.matches(&vm.meta.labels)

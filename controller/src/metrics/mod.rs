@@ -6,6 +6,7 @@
 mod api;
 mod backups;
 mod ceph;
+mod clocks;
 mod cluster;
 mod failover;
 mod guest_clusters;
@@ -35,6 +36,7 @@ pub(crate) fn register(metrics: &Metrics, log: &berth_raft::Handle, control: &Co
         registry.register_collector(Box::new(guest_clusters::GuestClusterCollector(control.clone())));
         registry.register_collector(Box::new(backups::BackupCollector(control.clone())));
         registry.register_collector(Box::new(updates::UpdateCollector(control.clone())));
+        registry.register_collector(Box::new(clocks::ClockCollector(control.clone())));
         let control = control.clone();
         registry.register_collector(Box::new(mobility::MobilityCollector(move || control.mobility_metrics())));
     });

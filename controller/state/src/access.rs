@@ -12,7 +12,7 @@ use berth_model::credential::TokenPurpose;
 use berth_model::network::Transport;
 use berth_model::project::Project;
 use berth_model::vm::{DeviceDemand, Vm};
-use berth_model::{Actor, ActorRole, HostUid, Name, Timestamp, VmUid, VolumeUid};
+use berth_model::{Actor, ActorRole, HostUid, Moment, Name, VmUid, VolumeUid};
 
 use crate::cluster::Cluster;
 use crate::command::{Body, Command};
@@ -46,12 +46,23 @@ impl Cluster {
         }
     }
 
-    /// Whether an actor may see the history of this project at this time. An earlier project may have had the same
+    /// Whether an actor may see the history of this project at this moment. An earlier project may have had the same
     /// name: its history is hidden from members of the current one.
-    pub fn may_read_history(&self, actor: &Actor, right: Right, project: &Name, then: Timestamp) -> bool {
-        let existed_then = |project: &Arc<Project>| project.meta.created_at <= then;
+    pub fn may_read_history(&self, actor: &Actor, right: Right, project: &Name, then: Moment) -> bool {
+        let existed_then = |project: &Arc<Project>| self.has_existed_at(project, then);
         self.is_allowed(actor, right, None)
             || self.is_allowed(actor, right, Some(project)) && self.projects.get(project).is_some_and(existed_then)
+    }
+
+    pub(crate) fn has_existed_at(&self, project: &Project, then: Moment) -> bool {
+        match project.first_revision {
+            Some(first) => first <= then.revision,
+            // It is older than any correction of the time.
+            None => {
+                project.meta.created_at <= then.time
+                    || self.time.unordered_from.is_some_and(|corrected| corrected <= then.revision)
+            }
+        }
     }
 
     /// Whether an actor has any role, and so may see what all share: images, instance types and preferences.
@@ -130,6 +141,7 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         | Body::ReserveSubnets { .. }
         | Body::KeepAuthority { .. }
         | Body::NoteAccesses { .. }
+        | Body::CheckTime { .. }
         | Body::Reseal { .. }
         | Body::ForgetSealingKey
         | Body::Transaction { .. }

@@ -55,8 +55,9 @@ pub struct Cluster {
     pub info: Option<ClusterInfo>,
     /// Revision of the last change.
     pub revision: Revision,
-    /// Latest entry time; it never goes back.
+    /// Latest entry time. Only the command `CheckTime` sets it back.
     pub last_entry_time: Timestamp,
+    pub time: crate::time::TimeRecord,
     pub vms: OrdMap<VmUid, Arc<Vm>>,
     pub hosts: OrdMap<HostUid, Arc<Host>>,
     pub images: OrdMap<Name, Arc<Image>>,

@@ -497,6 +497,12 @@ pub enum Body {
         member: Name,
         head: AccessLogHead,
     },
+    /// The leader commits the time on which the clocks agree. Entry time that is ahead of it is set back.
+    CheckTime {
+        now: Timestamp,
+        /// False if the leader has seen the clocks jump in the last day.
+        is_steady: bool,
+    },
     /// An operator raises the cluster version. All members support the new one.
     RaiseClusterVersion {
         /// A version that is not higher than the current one changes nothing.
@@ -624,6 +630,7 @@ impl Body {
             Self::Join { .. } => "Join",
             Self::OpenSession { .. } => "OpenSession",
             Self::NoteAccesses { .. } => "NoteAccesses",
+            Self::CheckTime { .. } => "CheckTime",
             Self::RaiseClusterVersion { .. } => "RaiseClusterVersion",
             Self::Ceph(command) => command.name(),
             Self::Drain(command) => command.name(),

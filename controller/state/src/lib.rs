@@ -36,6 +36,7 @@ pub mod restore;
 pub mod storage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod time;
 pub mod updates;
 mod volumes;
 

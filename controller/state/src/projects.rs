@@ -96,6 +96,7 @@ fn growing_project(cluster: &Cluster, body: &Body) -> Option<Name> {
         | Body::Ceph(_)
         | Body::Drain(_)
         | Body::NoteAccesses { .. }
+        | Body::CheckTime { .. }
         | Body::Kube(_)
         | Body::Migration(_)
         | Body::Failover(_)

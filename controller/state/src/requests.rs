@@ -114,8 +114,8 @@ impl IdempotencyCache {
     /// Decides what to do with a request. `proposed` is the clock of its proposer. `at` is the entry time, which is
     /// never earlier.
     ///
-    /// The age of an ID is measured by the clock of the proposer. Entry time never goes back: after one clock has
-    /// jumped into the future, all later requests would be rejected until real time has caught up. Nothing is executed
+    /// The age of an ID is measured by the clock of the proposer. Entry time may still be ahead after one clock has
+    /// jumped into the future, and all requests would be rejected meanwhile. Nothing is executed
     /// twice because of this, since the horizon covers everything that was dropped.
     pub fn look_up(&self, id: RequestId, body: &[u8; 32], actor: &Actor, proposed: Timestamp, at: Timestamp) -> Lookup {
         if let Some(answered) = self.by_id.get(&id) {
@@ -140,14 +140,12 @@ impl IdempotencyCache {
         Lookup::New
     }
 
-    /// Stores an answer, and drops answers that are too old or too many.
     pub fn insert(&mut self, id: RequestId, actor: Actor, body: [u8; 32], answer: CommandAnswer, at: Timestamp) {
         self.restore_entry(
             id,
             AnsweredRequest { actor, body_hash: body, answer, applied_at: at, sequence: self.next_sequence },
         );
         self.next_sequence += 1;
-        self.evict(at, Self::MAX_ANSWERS);
     }
 
     /// Inserts an answer with its original number.
@@ -157,8 +155,21 @@ impl IdempotencyCache {
         self.by_id.insert(id, answered);
     }
 
-    /// Drops answers in the order of arrival.
-    pub(crate) fn evict(&mut self, now: Timestamp, keep: usize) {
+    /// Requests with IDs up to this time are rejected, because their answers may have been dropped.
+    pub const fn horizon(&self) -> Timestamp {
+        self.horizon
+    }
+
+    /// A horizon in the future would reject every request.
+    pub(crate) fn set_back(&mut self, now: Timestamp) {
+        if self.horizon >= now {
+            self.horizon = now.minus(Self::MAX_CLOCK_AHEAD);
+        }
+    }
+
+    /// Drops answers that are too old or too many, in the order of arrival. An ID after `newest_id` is from before the time was
+    /// set back. It is rejected anyway, and must not move the horizon into the future.
+    pub(crate) fn evict(&mut self, now: Timestamp, keep: usize, newest_id: Timestamp) {
         while let Some((sequence, id)) = self.by_sequence.get_min().copied() {
             let too_many = self.by_id.len() > keep;
             let too_old = self.by_id.get(&id).is_none_or(|answered| now.since(answered.applied_at) > Self::MAX_AGE);
@@ -169,7 +180,9 @@ impl IdempotencyCache {
             if let Some(answered) = self.by_id.remove(&id) {
                 self.digests.remove(id, &answered);
             }
-            self.horizon = self.horizon.max(id.created_at());
+            if id.created_at() <= newest_id {
+                self.horizon = self.horizon.max(id.created_at());
+            }
         }
     }
 }
@@ -226,7 +239,7 @@ mod tests {
         for id in &ids {
             requests.insert(*id, actor("a"), [0; 32], answer(1), NOW);
         }
-        requests.evict(NOW, 2);
+        requests.evict(NOW, 2, NOW.plus(IdempotencyCache::MAX_CLOCK_AHEAD));
         for id in &ids[..3] {
             let lookup = requests.look_up(*id, &[0; 32], &actor("a"), NOW, NOW);
             assert!(matches!(lookup, Lookup::Rejected(Rejection::RequestExpired { .. })), "{lookup:?}");
@@ -241,6 +254,7 @@ mod tests {
         requests.insert(old, actor("a"), [0; 32], answer(1), NOW);
         let later = NOW.plus(IdempotencyCache::MAX_AGE).plus(Millis(1));
         requests.insert(RequestId::from_parts(later, 2), actor("a"), [0; 32], answer(2), later);
+        requests.evict(later, IdempotencyCache::MAX_ANSWERS, later);
         assert_eq!(requests.len(), 1);
         let lookup = requests.look_up(old, &[0; 32], &actor("a"), later, later);
         assert!(matches!(lookup, Lookup::Rejected(Rejection::RequestExpired { .. })));
@@ -252,10 +266,23 @@ mod tests {
         let (before, after) = (RequestId::from_parts(NOW, 1), RequestId::from_parts(NOW.plus(Millis(5)), 2));
         requests.insert(before, actor("a"), [0; 32], answer(1), NOW);
         let stepped = NOW.plus(Millis::seconds(3 * 24 * 3600));
-        requests.evict(stepped, IdempotencyCache::MAX_ANSWERS);
+        requests.evict(stepped, IdempotencyCache::MAX_ANSWERS, stepped);
         assert_eq!(requests.look_up(after, &[0; 32], &actor("a"), NOW, stepped), Lookup::New);
         let lookup = requests.look_up(before, &[0; 32], &actor("a"), NOW, stepped);
         assert!(matches!(lookup, Lookup::Rejected(Rejection::RequestExpired { .. })), "{lookup:?}");
+    }
+
+    #[test]
+    fn horizon_does_not_stay_in_the_future() {
+        let (wrong_time, id) = (NOW.plus(Millis::seconds(30 * 86_400)), RequestId::from_parts(NOW, 1));
+        let mut requests = IdempotencyCache::default();
+        for number in 0..2 {
+            requests.insert(RequestId::from_parts(wrong_time, number), actor("a"), [0; 32], answer(1), wrong_time);
+        }
+        requests.evict(wrong_time, 1, wrong_time);
+        requests.set_back(NOW);
+        requests.evict(NOW, 0, NOW);
+        assert_eq!(requests.look_up(id, &[0; 32], &actor("a"), NOW, NOW), Lookup::New);
     }
 
     #[test]

@@ -56,7 +56,8 @@ pub fn start_next_incarnation(cluster: &Cluster, now: Timestamp, random: u64, at
     renewed.checkpoints = Vector::new();
     // No host has a session with this incarnation yet, and the last reports may be outdated. Nothing is placed on a
     // host before its full report, which contains its inventory and its orphans.
-    let at = renewed.last_entry_time;
+    // This time also tells the VMs of the backup from later ones, and entry time may have been set back.
+    let at = cluster.vms.values().map(|vm| vm.meta.created_at).fold(renewed.last_entry_time, Timestamp::max);
     for (uid, before) in &cluster.hosts {
         let host = reset_host(before, at);
         renewed.index_host(Some(before), Some(&host));

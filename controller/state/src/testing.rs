@@ -69,6 +69,14 @@ impl World {
         world
     }
 
+    /// Lets time pass with right clocks.
+    pub fn pass_time(&mut self, span: berth_model::Millis) {
+        self.now = self.now.plus(span);
+        if self.cluster.checks_time() {
+            (self.cluster.time.checked_at, self.cluster.time.confirmed_at) = (self.now, self.now);
+        }
+    }
+
     /// Applies a command, as part of a request if there is one.
     pub fn apply_command(&mut self, request: Option<(RequestId, [u8; 32])>, actor: Actor, body: Body) -> CommandAnswer {
         let batch = Batch { proposed_at: self.now, commands: vec![Command { request, actor, body }] };

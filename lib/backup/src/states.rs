@@ -31,7 +31,9 @@ impl Repository {
         store.put(&part_key(series, *saved_at, *index, retention.is_some()), data.0.clone())?;
         let Some(retention) = retention else { return Ok(()) };
         let prefix = format!("states/{series}/");
-        let times: Vec<_> = complete_states(&*store, &prefix)?.iter().rev().map(|state| state.saved_at).collect();
+        let mut times: Vec<_> = complete_states(&*store, &prefix)?.iter().rev().map(|state| state.saved_at).collect();
+        // A state from a clock that was ahead takes no place of a rule.
+        times.retain(|time| time <= saved_at);
         let kept = times.iter().zip(retention.keeps(&times)).filter(|(_, is_kept)| *is_kept);
         let kept: BTreeSet<Timestamp> = kept.map(|(time, _)| *time).collect();
         let mut garbage = Vec::new();

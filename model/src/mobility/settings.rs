@@ -141,4 +141,6 @@ pub struct ClusterMobility {
     pub failover: FailoverSettings,
     /// Present while failover is suspended.
     pub suspended_until: Option<Timestamp>,
+    /// Entry time of the last request to suspend it; from cluster version 4 on.
+    pub suspended_at: Option<Timestamp>,
 }

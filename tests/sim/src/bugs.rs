@@ -74,4 +74,8 @@ pub enum InjectedBug {
     FedDespiteSurvivor,
     /// A restored cluster fences hosts by what its backup says about them
     FenceAfterRestore,
+    /// Entry time never goes back
+    TimeNeverSetBack,
+    /// Deletions by age trust the time of each entry
+    WrongTimeBelieved,
 }

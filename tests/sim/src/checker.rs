@@ -28,6 +28,7 @@
 //! | a failover takes at most its worst case | the VMs of a host whose loss is the only fault (the same file) |
 //! | no fence after a restore until all hosts have reported | every fence (the same file) |
 //! | only the machine of a fenced host is switched off | every request to a BMC (`world/failover/bmc.rs`) |
+//! | a wrong clock deletes nothing, and the time returns to the true one | every entry, and the state after the last fault (`world/clocks.rs`) |
 //! | strategy Once starts a VM at most once | every start of a VM that never had another strategy, unless its host has lost both the record and the domain |
 //! | strategy RerunOnFailure ends with a clean shutdown | every start after a clean shutdown, against the requested runs |
 

@@ -82,7 +82,7 @@ pub enum FaultKind {
     SlowMember,
     /// A controller lacks the key to decrypt secrets.
     KeyMissing,
-    /// A controller's wall clock is wrong.
+    /// The wall clock of a controller is wrong, or those of all machines.
     ClockStep,
     /// A host is disconnected from all controllers.
     HostDisconnected,

@@ -116,6 +116,18 @@ fn unchecked_capacity_is_found() {
 }
 
 #[test]
+fn time_that_stays_ahead_is_found() {
+    let variant = Variant { scope: Scope::Vms, injected_bug: Some(InjectedBug::TimeNeverSetBack) };
+    let mut failures = (1..500).filter_map(|seed| fleet::run_history(seed, variant, false).failure);
+    assert!(failures.any(|failure| failure.contains("the time of the cluster stays at")));
+}
+
+#[test]
+fn deletion_by_a_wrong_clock_is_found() {
+    assert_bug_found(InjectedBug::WrongTimeBelieved, &["a wrong clock deletes nothing"]);
+}
+
+#[test]
 fn uncompared_epochs_are_found() {
     let invariants = ["desired sets never go back", "one host per VM", "absence is not a command"];
     assert_bug_found(InjectedBug::EpochUncompared, &invariants);

@@ -9,6 +9,7 @@ use berth_model::storage::{BackupFacts, BackupSchedule, Job, JobAction, Pool, Re
 use berth_model::vm::Vm;
 use berth_model::{HostUid, Millis, Name, Timestamp, Uid, VolumeUid};
 use berth_state::storage::{BackupCommand, BackupRef, NewObject, SnapshotSource};
+use berth_state::time::MAX_ERROR;
 use berth_state::{Body, Cluster};
 
 use super::hosts_of;
@@ -21,6 +22,8 @@ const MAX_REMOVALS: usize = 64;
 
 #[derive(Default)]
 pub(crate) struct Scheduler {
+    /// No backup expires meanwhile (invariant: A wrong clock deletes nothing).
+    pub(crate) is_time_in_doubt: bool,
     /// Until when a failure is not followed by another attempt: by pool, schedule, and the UID of the VM or the backup.
     attempts: BTreeMap<(Uid, Name, Uid), Timestamp>,
 }
@@ -67,7 +70,9 @@ impl Scheduler {
             let vms = view.vms.values().filter(|vm| !vm.meta.is_deleting() && schedule.selects(&vm.meta));
             let vms = vms.map(|vm| (&**vm, made_by(view, vm, pool, name).collect())).collect();
             let selection = Selection { pool, name, schedule, vms };
-            round.expire(&selection);
+            if !self.is_time_in_doubt {
+                round.expire(&selection);
+            }
             round.back_up(&selection);
             round.verify(&selection);
         }
@@ -124,7 +129,7 @@ impl Round<'_> {
         let is_due = |backup: &&Snapshot| {
             backup.is_good()
                 && !self.in_use.contains(&backup.meta.uid)
-                && backup.facts.verified_at.is_none_or(|time| self.now.since(time) >= every)
+                && backup.facts.verified_at.is_none_or(|time| self.now.distance(time) >= every)
         };
         let mut due: Vec<_> = selection.vms.iter().flat_map(|(_, backups)| backups).copied().filter(is_due).collect();
         due.sort_by_cached_key(|backup| (backup.facts.verified_at, std::cmp::Reverse(backup.meta.created_at)));
@@ -144,7 +149,7 @@ impl Round<'_> {
         let mut free = MAX_REMOVALS.saturating_sub(self.view.running_jobs().filter(|job| is_removal(job)).count());
         for (_, backups) in &selection.vms {
             let Some(successor) = backups.iter().find(|backup| backup.is_good()) else { continue };
-            for backup in expired(selection.schedule, backups) {
+            for backup in expired(selection.schedule, backups, self.now) {
                 if free > 0 && self.in_use.insert(backup.meta.uid) {
                     self.commands.push(
                         BackupCommand::Expire { backup: BackupRef::of(backup), successor: BackupRef::of(successor) }
@@ -182,13 +187,19 @@ impl Round<'_> {
 /// Those backups of one VM, which are sorted newest first, that need not stay (invariant: Retention keeps a good backup).
 ///
 /// Damaged ones fill no place of a rule. They stay while an older good one does, because a backup may repair them.
-fn expired<'a>(schedule: &BackupSchedule, backups: &[&'a Snapshot]) -> Vec<&'a Snapshot> {
-    let good: Vec<_> = backups.iter().filter(|backup| backup.is_good()).collect();
-    let times: Vec<_> = good.iter().map(|backup| backup.meta.created_at).collect();
-    let by_rules = good.iter().zip(schedule.retention.keeps(&times)).filter(|(_, is_kept)| *is_kept);
+fn expired<'a>(schedule: &BackupSchedule, backups: &[&'a Snapshot], now: Timestamp) -> Vec<&'a Snapshot> {
+    let good: Vec<_> = backups.iter().copied().filter(|backup| backup.is_good()).collect();
+    // A backup has the entry time, and the leader's time at which it was due. If they do not fit, either may be the right one.
+    let entry_time = |backup: &Snapshot| backup.meta.created_at;
+    let leader_time = |backup: &Snapshot| {
+        due_time(backup).filter(|due| entry_time(backup).since(*due) > schedule.every).unwrap_or(backup.meta.created_at)
+    };
+    let latest = now.plus(MAX_ERROR);
+    let mut kept = kept_by_rules(schedule.retention, &good, entry_time, latest);
+    kept.extend(kept_by_rules(schedule.retention, &good, leader_time, latest));
+    let undated = good.iter().filter(|backup| leader_time(backup) > latest);
     let verified = good.iter().find(|backup| schedule.verify_every.is_some() && backup.facts.verified_at.is_some());
-    let kept: BTreeSet<Uid> =
-        by_rules.map(|(backup, _)| backup).chain(verified).map(|backup| backup.meta.uid).collect();
+    kept.extend(undated.chain(verified).chain(good.first()).map(|backup| backup.meta.uid));
     let oldest_kept = backups.iter().rposition(|backup| kept.contains(&backup.meta.uid));
     let Some(oldest_kept) = oldest_kept.filter(|_| schedule.retention != Retention::default()) else {
         return Vec::new();
@@ -197,6 +208,20 @@ fn expired<'a>(schedule: &BackupSchedule, backups: &[&'a Snapshot]) -> Vec<&'a S
         backup.is_written() && !kept.contains(&backup.meta.uid) && (backup.is_good() || *index > oldest_kept)
     };
     backups.iter().copied().enumerate().filter(is_expired).map(|(_, backup)| backup).collect()
+}
+
+/// Backups with a time after `latest` are from a wrong clock, and fill no place of a rule.
+fn kept_by_rules(
+    retention: Retention,
+    backups: &[&Snapshot],
+    time_of: impl Fn(&Snapshot) -> Timestamp,
+    latest: Timestamp,
+) -> BTreeSet<Uid> {
+    let mut dated: Vec<_> = backups.iter().copied().filter(|backup| time_of(backup) <= latest).collect();
+    dated.sort_by_key(|backup| std::cmp::Reverse(time_of(backup)));
+    let times: Vec<_> = dated.iter().map(|backup| time_of(backup)).collect();
+    let kept = dated.iter().zip(retention.keeps(&times)).filter(|(_, is_kept)| *is_kept);
+    kept.map(|(backup, _)| backup.meta.uid).collect()
 }
 
 /// Such as `web-1-20260304-0200-k3f9`.

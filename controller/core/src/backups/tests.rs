@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use berth_model::host::Liveness;
 use berth_model::storage::{
     BackupAction, BackupAnswer, BackupDescription, BackupId, BackupSchedule, FoundBackup, JobAction, PoolAccess,
-    SecretRef, Snapshot,
+    Retention, SecretRef, Snapshot,
 };
 use berth_model::testing::{NOW, host_uid, name, vm_spec, vm_uid, volume_uid};
 use berth_model::vm::{NicSpec, VmSpec};
 use berth_model::volume::DiskBus;
-use berth_model::{Bytes, Incarnation, Name, Uid};
+use berth_model::{Bytes, Incarnation, Millis, Name, Timestamp, Uid};
 use berth_state::record::encode_saved_backup;
 use berth_state::restore::start_next_incarnation;
 use berth_state::storage::{BackupCommand, BackupRef, SnapshotSource, StorageCommand, VolumeContent};
@@ -307,6 +307,59 @@ fn retention_never_removes_the_last_good_backup() {
     assert_eq!(backups(&world)[0], before[0]);
     pass_day(&mut world);
     assert_eq!(backups(&world).iter().map(Snapshot::is_good).collect::<Vec<_>>(), [true; 2]);
+}
+
+#[test]
+fn nothing_expires_while_the_time_is_in_doubt() {
+    let mut world = world_with_schedule(daily_schedule(), &[1]);
+    for _ in 0..4 {
+        world.now = world.now.plus(BackupSchedule::DAY);
+        let mut scheduler = Scheduler::default();
+        scheduler.is_time_in_doubt = true;
+        world.apply_ok(scheduler.plan(&world.cluster, world.now, &fresh_uid).remove(0));
+        world.finish_jobs(true);
+        assert_eq!(scheduler.plan(&world.cluster, world.now, &fresh_uid), []);
+    }
+    assert_eq!(look(&mut world), 2);
+}
+
+/// The days since the start on which the backups were due, after one backup with a clock that was a month ahead.
+fn days_kept_after_wrong_clock(is_set_back: bool) -> Vec<u64> {
+    let retention = Retention { daily: 3, ..Retention::default() };
+    let mut world = world_with_schedule(BackupSchedule { retention, ..daily_schedule() }, &[1]);
+    world.now = NOW.plus(Millis(30 * BackupSchedule::DAY.0));
+    pass_day(&mut world);
+    world.now = NOW;
+    (0..2).for_each(|_| pass_day(&mut world));
+    if is_set_back {
+        world.apply_ok(Body::CheckTime { now: world.now, is_steady: true });
+    }
+    (0..3).for_each(|_| pass_day(&mut world));
+    let day = |time: Timestamp| time.as_millis() / BackupSchedule::DAY.0;
+    let backups = world.cluster.backups_of_vm(vm_uid(1));
+    backups.map(|backup| day(backup.facts.schedule.as_ref().unwrap().1) - day(NOW)).collect()
+}
+
+#[test]
+fn retention_keeps_its_days_after_a_wrong_clock() {
+    assert_eq!(days_kept_after_wrong_clock(false), [31, 5, 4, 3]);
+    assert_eq!(days_kept_after_wrong_clock(true), [5, 4, 3]);
+}
+
+#[test]
+fn clock_in_the_past_changes_no_date_of_a_backup() {
+    let mut world = world_with_schedule(daily_schedule(), &[1]);
+    for _ in 0..2 {
+        world.pass_time(BackupSchedule::DAY);
+        look(&mut world);
+        world.finish_jobs(true);
+    }
+    let before = backups(&world);
+    world.now = NOW;
+    world.apply_ok(Body::CheckTime { now: NOW, is_steady: true });
+    assert_eq!(backups(&world), before);
+    look(&mut world);
+    assert_eq!(backups(&world)[0], before[0], "the new backup must not count as the oldest");
 }
 
 #[test]

@@ -191,7 +191,7 @@ pub(super) fn summarise(index: &Index, reader: &Reader, project: Option<&Name>) 
     attention.push(Reason::BackupDamaged.of_all(damaged));
     let failed = view.storage.jobs.values().filter_map(|job| match &job.end {
         Some((at, JobResult::Failed { message }))
-            if !job.is_cancelled && view.last_entry_time.since(*at) < RECENT && shows_job(job) =>
+            if !job.is_cancelled && view.last_entry_time.distance(*at) < RECENT && shows_job(job) =>
         {
             Some(Finding::in_project(&job.meta, format!("{}: {message}", job.description)))
         }

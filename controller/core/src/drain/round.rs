@@ -136,7 +136,8 @@ impl<'a> Round<'a> {
         if !was_placement_due || entry.cold_moves > COLD_ATTEMPTS {
             return None;
         }
-        let last_search = self.earlier_refusals.remove(&entry.vm).filter(|(at, _)| self.now < at.plus(RETRY_DELAY));
+        let last_search =
+            self.earlier_refusals.remove(&entry.vm).filter(|(at, _)| self.now.distance(*at) < RETRY_DELAY);
         let is_search_due = last_search.is_none();
         self.refusals.insert(entry.vm, last_search.unwrap_or((self.now, String::new())));
         if !is_search_due || admit::choose_host(self.view, vm, job.host).is_ok() {

@@ -36,6 +36,7 @@ impl Duty for BackupSchedules {
         if !std::mem::replace(&mut self.has_timer, true) {
             step.after(INTERVAL, Event::Timer);
         }
+        self.scheduler.is_time_in_doubt = !step.is_time_settled();
         self.unproposed = self.scheduler.plan(step.view, step.services.wall_clock(), &|| step.fresh_uid());
         self.propose_next(step);
     }

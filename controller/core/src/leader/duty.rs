@@ -12,6 +12,7 @@ use berth_model::{HostUid, Millis, Name, Timestamp, Uid};
 use berth_state::{Body, Cluster};
 
 use super::request::{BmcCall, HostCall, PortCall, Proposed, Reply, Request};
+use crate::clock::{self, ClockState};
 use crate::liveness::TimeScale;
 use crate::ports::{BmcAccess, CallError, ConsensusError, Readable, Seal};
 
@@ -72,8 +73,13 @@ pub trait Services {
     /// Lets sessions renew the leases of keepers: a majority has confirmed this leader after that time.
     fn record_confirmation(&self, asked_at: Millis);
 
-    /// Only for times that operators have named, and for the age of certificates.
+    /// The time of the cluster. Only for times that operators have named, and for the age of certificates.
     fn wall_clock(&self) -> Timestamp;
+
+    fn clock_state(&self) -> ClockState;
+
+    /// The state shows a jump that no comparison of clocks could see.
+    fn note_clock_jump(&self) {}
 
     /// See [`crate::ports::Hosts::permit`].
     fn permit(&self, reader: &Host, owner: &Host, subject: Readable<'_>) -> Option<Peer>;
@@ -196,6 +202,11 @@ impl<'a, E: Send + 'static> Step<'a, E> {
         let replies = self.replies.clone();
         // Sending fails after the end of the term, when no duty waits any more.
         Reply::new(move |answer| drop(replies.send(to_event(answer))))
+    }
+
+    /// See [`clock::is_settled`].
+    pub(crate) fn is_time_settled(&self) -> bool {
+        clock::is_settled(self.view, self.services.clock_state(), self.services.wall_clock())
     }
 
     pub(super) fn fresh_uid(&self) -> Uid {

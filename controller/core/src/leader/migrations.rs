@@ -87,7 +87,7 @@ impl Duty for MigrationQueue {
         let mut commands = std::mem::take(&mut self.unproposed);
         commands.extend(self.abort_stuck(view, now));
         self.serve_queue(step, &mut commands);
-        let migrations = view.forgettable_migrations(view.last_entry_time);
+        let migrations = view.forgettable_migrations(view.certain_time());
         if !migrations.is_empty() {
             commands.push(MigrationCommand::Forget { migrations });
         }

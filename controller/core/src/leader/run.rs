@@ -232,6 +232,14 @@ impl Services for Controller {
         self.control.environment.now()
     }
 
+    fn clock_state(&self) -> crate::clock::ClockState {
+        self.control.clock_state()
+    }
+
+    fn note_clock_jump(&self) {
+        self.control.corrected.clock().note_jump(self.control.environment.uptime());
+    }
+
     fn permit(&self, reader: &Host, owner: &Host, subject: Readable<'_>) -> Option<Peer> {
         self.hosts.permit(reader, owner, subject)
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_model::session::UserData;
-use berth_model::storage::{BackupAction, BackupSchedule, Pool, StatePart};
+use berth_model::storage::{BackupAction, BackupSchedule, Pool, Retention, StatePart};
 use berth_model::{HostUid, Millis, Name, Timestamp, Uid};
 use berth_state::backup;
 use berth_state::storage::BackupCommand;
@@ -118,12 +118,15 @@ impl Upload {
             };
             return step.propose(vec![note.into()], |_| Event::Noted);
         };
+        let keeps_all = Retention::default();
+        let retention =
+            if step.is_time_settled() { self.pool.backups.schedules[&self.schedule].retention } else { keeps_all };
         let part = StatePart {
             series: self.series.clone(),
             saved_at: self.saved_at,
             index: self.sent_parts,
             data: UserData(data.to_vec()),
-            retention: parts.next().is_none().then(|| self.pool.backups.schedules[&self.schedule].retention),
+            retention: parts.next().is_none().then_some(retention),
         };
         self.sent_parts += 1;
         step.call_backup_pool(self.host, &self.pool.meta.name, BackupAction::SaveState(part), |answer| {

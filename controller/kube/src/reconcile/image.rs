@@ -71,7 +71,7 @@ pub(super) fn ensure(draft: &mut Draft, user: &KubeObject, source: &ImageSource)
     let previous = view.import_of_image(&name);
     match previous.map(|job| &job.end) {
         Some(None) => return Err(importing()),
-        Some(Some((at, JobResult::Failed { message }))) if draft.now().since(*at) < RETRY_DELAY => {
+        Some(Some((at, JobResult::Failed { message }))) if draft.now().distance(*at) < RETRY_DELAY => {
             return Err(Blocked::Waiting(
                 IMPORT_FAILED,
                 format!("the import failed, and will be tried again: {message}"),

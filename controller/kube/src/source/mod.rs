@@ -413,6 +413,12 @@ impl Source {
         self.metas().map(|meta| meta.created_at).max().unwrap_or_default()
     }
 
+    /// A moment at which all its parts existed.
+    pub(crate) fn moment(&self) -> berth_model::Moment {
+        let revision = self.metas().map(|meta| meta.revision).max().unwrap_or_default();
+        berth_model::Moment { time: self.created_at(), revision }
+    }
+
     /// Revision of the last change of anything that a client can write. A client that has seen it loses no update.
     pub(crate) fn write_revision(&self) -> Revision {
         match self {

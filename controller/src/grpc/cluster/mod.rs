@@ -1,5 +1,6 @@
 //! API service for the controllers and their membership.
 
+mod clock_warnings;
 mod members;
 mod status;
 mod version;

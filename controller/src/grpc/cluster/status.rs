@@ -18,6 +18,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::super::{ServiceContext, caller, error};
+use super::clock_warnings::clock_warnings;
 use super::warnings::{self, SILENT_AFTER_MS};
 use crate::expiry;
 
@@ -61,6 +62,8 @@ pub(super) async fn get_cluster_status(
     all.extend(info.and_then(|info| warnings::version_warning(&members, info.version)));
     let cluster_warnings = log.warnings.iter().filter(|warning| !warnings::is_local(warning));
     all.extend(cluster_warnings.map(|warning| warnings::log_warning_to_wire(warning, "")));
+    let control = &shared.cluster_handle;
+    all.extend(clock_warnings(&view, control.now(), control.clock_state(), &control.wrong_clocks()));
     all.extend(member_warnings);
     let withheld = berth_control::backups::withheld_pool_warnings(&view);
     all.extend(withheld.map(|message| v1::Warning {

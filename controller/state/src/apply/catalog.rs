@@ -21,7 +21,12 @@ pub(super) fn create_built_ins(cluster: &mut Cluster, at: Timestamp, changes: &m
     let meta = built_in_meta(Name::default_project().as_str(), at);
     cluster.put_project(
         changes,
-        Project { meta, quota: Quota::new(), default_protection: berth_model::failover::Protection::Off },
+        Project {
+            meta,
+            quota: Quota::new(),
+            default_protection: berth_model::failover::Protection::Off,
+            first_revision: None,
+        },
     );
 }
 

@@ -127,9 +127,10 @@ pub(super) fn revoke_certificates(cluster: &mut Cluster, changes: &mut Vec<Chang
         // A new controller with this name starts a new access log.
         cluster.put_access_log_head(&subject.name, None);
     }
-    let from = cluster.revision.next();
+    let (from, certain_time) = (cluster.revision.next(), cluster.certain_time());
+    let may_be_valid = |revoked: &RevokedIdentity| certain_time.since(revoked.at) < MAX_CERTIFICATE_LIFETIME;
     change_authority(cluster, changes, at, |authority| {
-        authority.revoked.retain(|revoked| revoked.who != *subject && at.since(revoked.at) < MAX_CERTIFICATE_LIFETIME);
+        authority.revoked.retain(|revoked| revoked.who != *subject && may_be_valid(revoked));
         authority.revoked.push(RevokedIdentity { who: subject.clone(), from, at });
     });
 }
@@ -196,8 +197,9 @@ pub(super) fn store_token(
     at: Timestamp,
     new: &NewToken<'_>,
 ) -> Result<Outcome, Rejection> {
-    let is_over = |token: &Arc<Token>| token.expires_at <= at;
-    if cluster.tokens.get(new.name).is_some_and(|token| !is_over(token)) {
+    let certain_time = cluster.certain_time();
+    let is_over = |token: &Arc<Token>| token.expires_at <= certain_time || token.meta.name == *new.name;
+    if cluster.tokens.get(new.name).is_some_and(|token| token.expires_at > at) {
         return Err(Rejection::NameTaken { kind: "token".into(), name: new.name.to_string() });
     }
     let over: Vec<Name> =

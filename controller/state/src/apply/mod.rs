@@ -25,6 +25,7 @@ mod resize;
 mod sealing;
 mod secret;
 mod storage;
+mod time;
 mod update;
 mod vm;
 mod volume;
@@ -43,7 +44,7 @@ use crate::digest;
 use crate::history;
 use crate::outcome::{Change, CommandAnswer, Outcome, Rejection};
 use crate::projects::QuotaGuard;
-use crate::requests::Lookup;
+use crate::requests::{IdempotencyCache, Lookup};
 
 /// Applies one log entry. Returns an answer for each command, in order, and all changed objects.
 pub fn apply(cluster: &mut Cluster, batch: &Batch) -> (Vec<CommandAnswer>, Vec<Change>) {
@@ -82,9 +83,16 @@ fn apply_command(
                 return answer;
             }
             cluster.idempotency_cache.insert(id, command.actor.clone(), body, answer.clone(), at);
+            let (certain_time, newest_id) = (cluster.certain_time(), newest_valid_id(cluster));
+            cluster.idempotency_cache.evict(certain_time, IdempotencyCache::MAX_ANSWERS, newest_id);
             answer
         }
     }
+}
+
+/// See [`IdempotencyCache::evict`].
+fn newest_valid_id(cluster: &Cluster) -> Timestamp {
+    cluster.last_entry_time.plus(IdempotencyCache::MAX_CLOCK_AHEAD)
 }
 
 /// Executes one command and records its changes, unless the caller lacks a right or the project would exceed its quota.
@@ -170,6 +178,9 @@ fn dispatch(
                 version: *version,
                 created_at: at,
             });
+            if cluster.checks_time() {
+                cluster.time = crate::time::TimeRecord::confirmed(at);
+            }
             catalog::create_built_ins(cluster, at, changes);
             Ok(Outcome::Done)
         }
@@ -310,6 +321,7 @@ fn dispatch(
             credential::store_access_log_head(cluster, member.as_str(), *head);
             Ok(Outcome::Done)
         }
+        Body::CheckTime { now, is_steady } => Ok(time::check(cluster, changes, *now, *is_steady)),
         Body::ReserveSubnets { subnets } => Ok(network::set_reserved_subnets(cluster, subnets)),
         Body::RaiseClusterVersion { version } => {
             update::check_version_may_rise(cluster)?;

@@ -25,10 +25,9 @@ pub(super) fn create(
         return Err(Rejection::NameTaken { kind: "project".into(), name: name.to_string() });
     }
     let meta = Meta { labels: labels.clone(), ..Meta::new(Name::default_project(), name.clone(), uid, at) };
-    cluster.put_project(
-        changes,
-        Project { meta, quota: quota.clone(), default_protection: berth_model::failover::Protection::Off },
-    );
+    let default_protection = berth_model::failover::Protection::Off;
+    let first_revision = cluster.checks_time().then(|| cluster.revision.next());
+    cluster.put_project(changes, Project { meta, quota: quota.clone(), default_protection, first_revision });
     Ok(Outcome::Done)
 }
 

@@ -24,6 +24,7 @@ mod sealing;
 mod secrets;
 mod storage;
 mod storage_histories;
+mod time;
 mod transactions;
 mod vms;
 mod volumes;

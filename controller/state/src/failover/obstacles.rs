@@ -107,7 +107,8 @@ impl Cluster {
             return Some(FenceObstacle::NothingToRecover);
         }
         let fences = self.hosts.values().filter_map(|host| host.failover.fence);
-        let recent = fences.filter(|fence| now.since(fence.since) < FailoverSettings::FENCE_WINDOW).count();
+        let age = |since| if self.checks_time() { now.distance(since) } else { now.since(since) };
+        let recent = fences.filter(|fence| age(fence.since) < FailoverSettings::FENCE_WINDOW).count();
         let limit = settings.fence_limit(self.hosts.len());
         (recent >= limit).then_some(FenceObstacle::Limit { limit })
     }

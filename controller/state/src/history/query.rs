@@ -1,7 +1,7 @@
 //! Queries of the history: lists of changes, and objects at earlier revisions.
 
 use berth_model::access::Right;
-use berth_model::{Actor, Name, Revision, Timestamp};
+use berth_model::{Actor, Moment, Name, Revision};
 
 use super::{ChainError, ChangeRecord, History, ObjectKind, ObjectRef, StoredObject, VerifiedChain, decode_body};
 use crate::cluster::Cluster;
@@ -41,10 +41,16 @@ pub struct PastObject {
     pub ended_by_change: Option<ChangeRecord>,
 }
 
+impl ChangeRecord {
+    pub const fn moment(&self) -> Moment {
+        Moment { time: self.changed_at, revision: self.revision }
+    }
+}
+
 impl PastObject {
-    /// Creation time of the object.
-    pub fn created_at(&self) -> Timestamp {
-        self.object.meta().created_at
+    /// See [`berth_model::Meta::moment`].
+    pub fn moment(&self) -> Moment {
+        self.object.meta().moment()
     }
 }
 
@@ -110,7 +116,7 @@ impl Query<'_> {
             // A record has no labels, so an image of the default project looks like one of the cluster.
             let is_private_image = record.kind == ObjectKind::Image && record.project != Name::default_project();
             if record.kind.is_in_project() || is_private_image {
-                cluster.may_read_history(actor, Right::HistoryRead, &record.project, record.changed_at)
+                cluster.may_read_history(actor, Right::HistoryRead, &record.project, record.moment())
             } else {
                 cluster.is_allowed(actor, Right::HistoryRead, None)
             }

@@ -11,6 +11,7 @@ use super::layout::{Tags, answer, meta, placement, storage};
 use crate::cluster::{Cluster, ClusterInfo};
 use crate::outcome::Rejection;
 use crate::requests::{AnsweredRequest, IdempotencyCache};
+use crate::time::TimeRecord;
 
 /// The values that a state has exactly once.
 #[derive(Debug)]
@@ -22,6 +23,7 @@ pub(super) struct SingleValues {
     next_request: u64,
     next_network_number: u32,
     reserved_subnets: Vec<IpNet>,
+    time: TimeRecord,
 }
 
 stored_struct! {
@@ -32,7 +34,11 @@ stored_struct! {
         request_horizon: Timestamp,
         next_request: u64,
         next_network_number: u32,
-        reserved_subnets: Vec<IpNet>,
+        reserved_subnets: Vec<IpNet>;
+        #[tag(1500, since = 4)] time: StoredTimeRecord,
+    }
+    StoredTimeRecord = TimeRecord {
+        checked_at: Timestamp, confirmed_at: Timestamp, jumped_at: Option<Timestamp>, unordered_from: Option<Revision>,
     }
 }
 
@@ -46,6 +52,7 @@ impl SingleValues {
             next_request: cluster.idempotency_cache.next_sequence,
             next_network_number: cluster.next_network_number,
             reserved_subnets: cluster.reserved_subnets.iter().copied().collect(),
+            time: cluster.time,
         }
     }
 
@@ -59,6 +66,7 @@ impl SingleValues {
             next_request,
             next_network_number,
             reserved_subnets,
+            time,
         } = self;
         let idempotency_cache =
             IdempotencyCache { horizon: request_horizon, next_sequence: next_request, ..IdempotencyCache::default() };
@@ -66,6 +74,7 @@ impl SingleValues {
             info,
             revision,
             last_entry_time,
+            time,
             idempotency_cache,
             next_network_number,
             reserved_subnets: reserved_subnets.into(),

@@ -27,11 +27,11 @@ impl Cluster {
     /// an earlier project with the same name has left.
     pub fn project_of_image<'a>(&self, meta: &'a Meta) -> Option<&'a Name> {
         let project = self.projects.get(Image::owner(meta)?)?;
-        // A project takes its imports with it, and is not deleted while it keeps an image. So the times, which a wrong
-        // clock may have spoilt, decide only about the others.
+        // A project takes its imports with it, and is not deleted while it keeps an image. So the age matters
+        // only for the others.
         let is_own = Image::is_kept(&meta.labels)
             || self.storage.jobs.contains_key(&meta.uid)
-            || project.meta.created_at <= meta.created_at;
+            || self.has_existed_at(project, meta.moment());
         is_own.then_some(&meta.project)
     }
 

@@ -527,6 +527,10 @@ impl Services for Surroundings {
         self.wall_clock
     }
 
+    fn clock_state(&self) -> berth_control::clock::ClockState {
+        berth_control::clock::ClockState::Steady
+    }
+
     fn permit(&self, _: &Host, _: &Host, _: Readable<'_>) -> Option<Peer> {
         None
     }

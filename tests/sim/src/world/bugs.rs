@@ -30,7 +30,14 @@ pub(super) fn apply_with_bug(
     if bug == InjectedBug::RequestForgotten && index.is_multiple_of(7) {
         cluster.idempotency_cache = IdempotencyCache::default();
     }
+    if bug == InjectedBug::WrongTimeBelieved {
+        cluster.time.confirmed_at = batch.proposed_at;
+    }
+    let time_before = cluster.last_entry_time;
     let (mut answers, mut changes) = apply::apply(cluster, batch);
+    if bug == InjectedBug::TimeNeverSetBack {
+        cluster.last_entry_time = cluster.last_entry_time.max(time_before);
+    }
     for (command, answer) in batch.commands.iter().zip(&mut answers) {
         match (bug, &command.body) {
             (InjectedBug::CapacityUnchecked, Body::Assign { vm, host, resources, .. }) => {

@@ -92,6 +92,9 @@ impl World {
         if let Some(unfinished) = self.find_unfinished_move().or_else(|| self.find_unsettled_keeper()) {
             return Some(unfinished);
         }
+        if let Some(wrong) = self.find_wrong_time() {
+            return Some(wrong);
+        }
         if let Some(job) = state.running_jobs().next() {
             return Some(format!("the job {} to {} is running", job.meta.uid, job.description));
         }

@@ -20,8 +20,8 @@ pub(crate) enum ActiveFault {
     Untargeted,
     Member(usize),
     AllMembers,
-    /// A controller's clock, with its offset.
-    Clock(usize, i64),
+    /// The clock of a controller or of all machines, with its offset.
+    Clock(Option<usize>, i64),
     Host(usize),
     /// A host's data, with its previous identity and ledger.
     Data(usize, HostUid, Vec<u8>),
@@ -122,12 +122,7 @@ impl World {
                 self.restart_member_now(member);
                 ActiveFault::Member(member)
             }
-            FaultKind::ClockStep => {
-                let hour = 3_600_000;
-                let offset = self.rng.try_pick(&[-26 * hour, -hour, -20_000, 20_000, hour / 4, 30 * hour]).copied()?;
-                self.members[some_member].skew += offset;
-                ActiveFault::Clock(some_member, offset)
-            }
+            FaultKind::ClockStep => self.step_clock(some_member)?,
             FaultKind::DuplicateHost => {
                 let host = self.victim(fault)?;
                 if self.hosts.iter().any(|host| host.is_duplicate) {
@@ -289,7 +284,7 @@ impl World {
             }
             ActiveFault::Member(member) => self.end_member_fault(kind, member),
             ActiveFault::AllMembers => (0..MEMBER_COUNT).for_each(|member| self.restart_member(member)),
-            ActiveFault::Clock(member, offset) => self.members[member].skew -= offset,
+            ActiveFault::Clock(member, offset) => self.move_clock(member, -offset),
             ActiveFault::Host(host) => self.end_host_fault(kind, host, duration),
             // Without its data it joined as a new host, before the old one was registered: it remains the new host.
             ActiveFault::Data(host, ..) if self.latest_state().hosts.contains_key(&self.hosts[host].uid) => {}

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::{fmt, task};
 
+use berth_control::clock::ClockState;
 use berth_control::leader::{self, Agenda, Context, DutyId, Proposed, Reply, Request, Services};
 use berth_control::ports::Readable;
 use berth_control::{ConsensusError, Seal, reconcile};
@@ -66,6 +67,7 @@ struct MemberServices<'a> {
     last_heard: &'a BTreeMap<HostUid, Millis>,
     confirmed_at: &'a Cell<Option<Millis>>,
     wall_clock: Timestamp,
+    clock_state: ClockState,
     key: MemberSealingKey,
 }
 
@@ -96,6 +98,10 @@ impl Services for MemberServices<'_> {
 
     fn wall_clock(&self) -> Timestamp {
         self.wall_clock
+    }
+
+    fn clock_state(&self) -> ClockState {
+        self.clock_state
     }
 
     fn permit(&self, _reader: &Host, owner: &Host, _subject: Readable<'_>) -> Option<Peer> {
@@ -173,12 +179,13 @@ impl World {
         let now = Millis(self.now);
         let member = &mut self.members[requester.member];
         let (key, wall_clock) = (member.sealing_key(), member.wall_clock_time(self.now));
+        let clock_state = member.clock.state(now);
         let Some(term) = member.leader_term.as_mut().filter(|term| term.id == requester.term_id) else { return };
         term.scheduled.remove(&(requester.duty, now.0));
         let Some(mut turn) = term.agenda.take_turn(requester.duty, now) else { return };
         let (rng, heartbeats) = (RefCell::new(&mut self.side_rng), RefCell::new(&mut member.last_heartbeats));
         let (last_heard, confirmed_at) = (&member.last_heard, &member.confirmed_at);
-        let services = MemberServices { rng, heartbeats, last_heard, confirmed_at, wall_clock, key };
+        let services = MemberServices { rng, heartbeats, last_heard, confirmed_at, wall_clock, clock_state, key };
         let has_short_waits = self.settings.injected_bug == Some(InjectedBug::WaitTooShort);
         let altered_view = has_short_waits.then(|| view_with_short_waits(&member.cluster));
         let requests =

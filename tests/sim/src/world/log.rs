@@ -53,7 +53,7 @@ pub(crate) struct Log {
     last_commit_due: u64,
     /// Who waits until the leader has applied an entry, by index.
     waiters: BTreeMap<u64, Waiter>,
-    /// Number of committed commands.
+    /// Number of committed commands, without the checks of the time, which never end.
     pub(crate) commands: u64,
     /// Total size of committed entries, in bytes.
     pub(crate) bytes: u64,
@@ -181,7 +181,8 @@ impl World {
         let (digest, incarnation) = (member.cluster.digest(), member.cluster.info.map(|info| info.incarnation));
         self.checker.check_replica_digest(number, index, digest);
         if is_first {
-            self.log.commands += batch.commands.len() as u64;
+            let is_work = |command: &&Command| !matches!(command.body, Body::CheckTime { .. });
+            self.log.commands += batch.commands.iter().filter(is_work).count() as u64;
             let (hosts, host_by_uid) = (&self.hosts, &self.host_by_uid);
             let leftover_on = |uid, vm| {
                 let machine = &hosts[*host_by_uid.get(&uid)?].machine;
@@ -202,6 +203,7 @@ impl World {
             );
             self.check_data_after_entry(number, (&batch, &answers), &changes);
             self.check_failover_after_entry((&batch, &answers), &changes);
+            self.check_ages_after_entry(number, &batch, &changes);
             self.aim_faults_at_changes(&changes);
             if !changes.is_empty() {
                 self.log.last_change_at = self.now;

@@ -6,6 +6,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use berth_control::clock::ClusterClock;
 use berth_control::desired::{self, ChangedVms};
 use berth_control::error::Error;
 use berth_control::handshake::{self, MAX_PENDING_REPORTS, PendingSession};
@@ -94,6 +95,7 @@ pub(crate) struct Member {
     pub(super) is_stranded: bool,
     /// Offset of its wall clock, in milliseconds.
     pub(crate) skew: i64,
+    pub(super) clock: ClusterClock,
     pub(crate) cluster: Cluster,
     pub(crate) applied_index: u64,
     pub(crate) leadership: Leadership,
@@ -123,6 +125,7 @@ impl Member {
             frozen_until: 0,
             is_stranded: false,
             skew: 0,
+            clock: ClusterClock::default(),
             cluster: Cluster::default(),
             applied_index: 0,
             leadership: Leadership::default(),
@@ -150,8 +153,12 @@ impl Member {
         self.crash_faults == 0
     }
 
-    /// Time of its wall clock.
+    /// The time of the cluster, as far as it knows.
     pub(crate) fn wall_clock_time(&self, now: u64) -> Timestamp {
+        self.clock.now(self.own_clock(now), Millis(now))
+    }
+
+    pub(super) fn own_clock(&self, now: u64) -> Timestamp {
         Timestamp::from_millis(VIRTUAL_TIME_START.as_millis().saturating_add_signed(self.skew).saturating_add(now))
     }
 
@@ -211,6 +218,7 @@ impl World {
             return;
         }
         member.leader_term = None;
+        member.clock = ClusterClock::default();
         member.leadership = Leadership::default();
         member.sessions.clear();
         member.newest_session_by_host.clear();

@@ -7,6 +7,7 @@
 
 mod bugs;
 mod client;
+mod clocks;
 mod convergence;
 mod directories;
 mod failover;
@@ -134,6 +135,8 @@ pub(crate) enum Event {
         body: Box<berth_state::Body>,
     },
     Failover(FailoverEvent),
+    /// Each controller reads the clocks of the other machines.
+    CompareClocks,
     StartFault(usize),
     EndFault(usize),
     /// The connections of a host break.
@@ -230,6 +233,8 @@ pub(crate) struct World {
     active_faults: BTreeMap<usize, faults::ActiveFault>,
     /// Number of active faults that lose the results of proposals.
     lost_answer_faults: u32,
+    /// Offset of the clocks of all hosts, in milliseconds. Only controllers see it.
+    skew_of_hosts: i64,
     /// Backups for a restore, each with the index of the last entry that it contains.
     backups: Vec<(u64, Cluster)>,
     /// Time of the last restore; 0 if there was none.
@@ -270,6 +275,7 @@ impl World {
             faults,
             active_faults: BTreeMap::new(),
             lost_answer_faults: 0,
+            skew_of_hosts: 0,
             backups: Vec::new(),
             restored_at: 0,
             state_before_restore: None,
@@ -282,6 +288,7 @@ impl World {
             settings,
         };
         world.schedule_after(1, Event::Election);
+        world.schedule_after(0, Event::CompareClocks);
         for machine in world.settings.machines.clone() {
             world.add_host(machine);
         }
@@ -361,6 +368,7 @@ impl World {
             Event::SendRequest(request) => self.send_request(request),
             Event::RequestArrives { request, member, body } => self.request_arrives(request, member, *body),
             Event::Failover(event) => self.handle_failover_event(event),
+            Event::CompareClocks => self.compare_clocks(),
             Event::StartFault(number) => self.start_fault(number),
             Event::EndFault(number) => self.end_fault(number),
             Event::DaemonStarts { host, boots } => self.daemon_starts(host, boots),

@@ -189,7 +189,7 @@ async fn old_migrations_are_forgotten() {
     let mut world = World::with_migrating_hosts();
     let vm = add_vm(&mut world, 1, 1, 1);
     world.migrate(vm, (1, 2), MigrationState::Done);
-    world.now = world.now.plus(Millis::seconds(8 * 86_400));
+    world.pass_time(Millis::seconds(8 * 86_400));
     world.finish_evictions(1);
     let member = lead(world);
     advance(1).await;

@@ -44,7 +44,8 @@ pub(super) fn suspend(
     }
     let suspended_until = duration.map(|duration| cluster.last_entry_time.plus(duration));
     if suspended_until != next.suspended_until {
-        cluster.put_cluster_mobility(changes, ClusterMobility { suspended_until, ..next });
+        let suspended_at = cluster.checks_time().then_some(cluster.last_entry_time);
+        cluster.put_cluster_mobility(changes, ClusterMobility { suspended_until, suspended_at, ..next });
     }
     Ok(Outcome::Done)
 }

@@ -95,7 +95,8 @@ pub(super) fn create(
         file: copy.target.clone(),
         provenance: None,
     });
-    let meta = new.to_meta(cluster.last_entry_time);
+    // With a clock that is behind, retention would take the newest backup for an old one.
+    let meta = new.to_meta(cluster.last_entry_time.max(cluster.time.confirmed_at));
     let snapshot = Snapshot { meta, vm, disks: disks.collect(), consistency: None, damage: BTreeMap::new(), facts };
     cluster.set_snapshot(changes, (new.project.clone(), new.name.clone()), Some(snapshot));
     job::start(cluster, changes, job)

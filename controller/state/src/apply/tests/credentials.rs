@@ -73,7 +73,7 @@ fn join_token_works_once_for_its_identity() {
     world.apply_ok(Body::DeleteToken { name: name("t"), expect: ANY_REVISION });
     refused(&mut world, &host_actor("h1"), SECRET_HASH, "no token with this name");
     world.apply_ok(create_token(&world, "t", join_purpose(ActorRole::Host, Some("h1"))));
-    world.now = world.now.plus(Millis::seconds(900));
+    world.pass_time(Millis::seconds(900));
     refused(&mut world, &host_actor("h1"), SECRET_HASH, "is expired");
     // An expired token releases its name, and does not count for the limit.
     world.apply_ok(create_token(&world, "t", join_purpose(ActorRole::Host, None)));
@@ -162,7 +162,7 @@ fn removed_identity_loses_its_certificates() {
     let first = valid_from_epoch(&world.cluster, &host_actor("h1"));
     world.apply_ok(end("h1"));
     assert!(valid_from_epoch(&world.cluster, &host_actor("h1")) > first);
-    world.now = world.now.plus(Millis::seconds(5 * 366 * 24 * 3600));
+    world.pass_time(Millis::seconds(5 * 366 * 24 * 3600));
     world.apply_ok(end("h2"));
     let authority = world.cluster.authority.clone().unwrap();
     assert_eq!(authority.revoked.len(), 1, "{authority:?}");

@@ -71,7 +71,7 @@ fn expired_request_id_is_rejected_after_snapshot() {
     let mut world = World::new();
     let request = Some((request_id(1), BODY_HASH));
     world.apply_command(request, operator_actor(), create_image_command("a", 2)).result.unwrap();
-    world.now = NOW.plus(IdempotencyCache::MAX_AGE).plus(Millis(1));
+    world.pass_time(Millis(IdempotencyCache::MAX_AGE.0 + 1));
     let late = Some((RequestId::from_parts(world.now, 2), BODY_HASH));
     world.apply_command(late, operator_actor(), create_image_command("b", 3)).result.unwrap();
     let bytes = record::encode_snapshot(&world.cluster).unwrap();

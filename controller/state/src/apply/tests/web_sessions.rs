@@ -69,7 +69,7 @@ fn link_opens_one_session_of_its_account() {
 fn expired_link_opens_no_session() {
     let mut world = world();
     world.apply_ok(link(&world, None));
-    world.now = world.now.plus(Millis::seconds(300));
+    world.pass_time(Millis::seconds(300));
     assert!(is_refused(&mut world, "link"));
 }
 

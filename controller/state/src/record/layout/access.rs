@@ -41,6 +41,7 @@ stored_struct! {
     Project = model::project::Project {
         meta: Meta, quota: Vec<(QuotaResource, u64)>;
         #[tag(1012, since = 3)] default_protection: Protection,
+        #[tag(1501, since = 4)] first_revision: Option<Revision>,
     }
     Grant = model::access::Grant { role: Name, project: Option<Name> }
     Account = model::access::Account { meta: Meta, grants: Vec<Grant> }

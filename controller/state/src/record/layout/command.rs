@@ -139,6 +139,7 @@ stored_enum! {
         #[since(3)] OpenSession { session: Box<NewSession> },
         #[since(3)] Update(command: Box<UpdateCommand>),
         #[since(3)] Ceph(command: Box<CephCommand>),
+        #[since(4)] CheckTime { now: Timestamp, is_steady: bool },
     }
 }
 

@@ -69,6 +69,7 @@ stored_struct! {
         limits: MigrationLimits, defaults: MigrationOverrides, rebalance: RebalanceMode, busy_cpu_percent: Option<u32>,
     }
     ClusterMobility = model::mobility::ClusterMobility {
-        meta: Meta, spec: ClusterMobilitySpec, failover: FailoverSettings, suspended_until: Option<Timestamp>,
+        meta: Meta, spec: ClusterMobilitySpec, failover: FailoverSettings, suspended_until: Option<Timestamp>;
+        #[tag(1502, since = 4)] suspended_at: Option<Timestamp>,
     }
 }

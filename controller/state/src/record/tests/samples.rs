@@ -155,6 +155,7 @@ fn project() -> Project {
         meta: testing::meta(vm_uid(9).0, "shop"),
         quota,
         default_protection: berth_model::failover::Protection::Off,
+        first_revision: None,
     }
 }
 

@@ -53,7 +53,7 @@ fn other_commands() -> [Body; 5] {
 
 #[test]
 fn updates_golden_bytes() {
-    let (mut written, mut world) = (Vec::new(), World::new());
+    let (mut written, mut world) = (Vec::new(), World::with_version(3));
     for body in commands_that_start().into_iter().chain(other_commands()) {
         assert!(matches!(World::with_version(2).apply_rejected(body.clone()), Rejection::NeedsClusterVersion { .. }));
         let label = body.name().to_owned();
