@@ -28,7 +28,7 @@ pub(crate) struct Release {
 }
 
 /// Oldest first.
-pub(crate) const RELEASES: [Release; 2] = [
+pub(crate) const RELEASES: [Release; 3] = [
     Release {
         version: "0.1",
         commit: "4f1d59b",
@@ -55,6 +55,19 @@ pub(crate) const RELEASES: [Release; 2] = [
             "networks::",
             "storage::travel::",
             "validation::",
+        ],
+        need_fixed_controller: &[],
+    },
+    Release {
+        version: "0.3",
+        commit: "3b3523e8",
+        tests: &[
+            "failover::vm_of_dead_host",
+            "migration::guests::guests_keep_data",
+            "migration::slow_migration",
+            "storage::disaster::pool_of_release",
+            "updates::update_commands",
+            "web::",
         ],
         need_fixed_controller: &[],
     },

@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn differences_from_releases_do_not_grow() {
         let counts = RELEASES.map(|release| (release.version, Differences::of(&release).unwrap().all.len()));
-        assert_eq!(counts, [("0.1", 16), ("0.2", 0)]);
+        assert_eq!(counts, [("0.1", 16), ("0.2", 0), ("0.3", 0)]);
     }
 
     #[test]

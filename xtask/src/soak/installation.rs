@@ -60,7 +60,8 @@ pub(super) fn appliance_phases() -> Vec<Phase> {
     };
     let tests = |name, module| Phase::integration_tests(name, &format!("binary(appliance) and test(/^{module}::/)"));
     // Without a cache, the first phase fails and says why.
-    let released = released::NEWEST.built_dir().unwrap_or_default();
+    let first_with_image = released::RELEASES.iter().find(|release| release.version == "0.2");
+    let released = first_with_image.and_then(|release| release.built_dir().ok()).unwrap_or_default();
     let (root, source) = (checkout::root(), released.with_file_name("source"));
     let in_release = |name: &str, verb: &str, arguments: &str| {
         let phase = Phase::new(name, Program::Cargo, &format!("{verb} --manifest-path"))

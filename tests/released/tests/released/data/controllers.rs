@@ -18,31 +18,43 @@ use tempfile::TempDir;
 use super::{backup_and_key, copy, data, listed, read_json, run};
 
 /// The files in `lists`, and the commands that print them.
-const LISTS: [(&str, &str); 23] = [
+const LISTS: [(&str, &str); 32] = [
     ("account", "account list"),
     ("address", "address list --all-projects"),
     ("address-pool", "address pool list"),
     ("backup", "backup list --all-projects"),
     ("boot-disk", "volume list --boot-disks --all-projects"),
+    ("budget", "budget list --all-projects"),
+    ("ceph", "ceph status"),
+    ("ha-settings", "ha settings"),
     ("host", "host list"),
     ("image", "image list"),
     ("instancetype", "instancetype list"),
     ("job", "job list --all-projects"),
+    ("kube", "kube list --all-projects"),
     ("lb", "lb list --all-projects"),
+    ("migration", "migration list --all-projects"),
+    ("migration-policy", "migration policy list"),
+    ("migration-settings", "migration settings"),
     ("network", "network list --all-projects"),
     ("policy", "network policy list --all-projects"),
     ("pool", "pool list"),
     ("preference", "preference list"),
     ("project", "project list"),
     ("role", "role list"),
+    ("schedule", "backup schedule list"),
     ("secret", "secret list --all-projects"),
     ("shared-address", "address list --shared --all-projects"),
     ("snapshot", "snapshot list --all-projects"),
     ("storageclass", "storageclass list"),
     ("token", "token list"),
+    ("update", "update status"),
     ("vm", "vm list --all-projects"),
     ("volume", "volume list --all-projects"),
 ];
+
+/// The kinds that the Kubernetes API of the last release stores.
+const KUBE_KINDS: usize = 25;
 
 /// Sentences for people: they may be reworded.
 const TEXTS: [&str; 3] = ["message", "purpose", "why"];
@@ -181,8 +193,15 @@ impl Controller {
 fn data_of_last_release_has_every_kind_of_object() {
     let release = releases().pop().unwrap();
     for (kind, _) in LISTS {
-        assert!(!listed(&release, kind).is_empty(), "release {} has no {kind}", release.version);
+        let shown = read_json(&release, &format!("lists/{kind}.json"));
+        let has_any = shown.is_some_and(|shown| shown["items"].as_array().is_none_or(|items| !items.is_empty()));
+        assert!(has_any, "release {} has no {kind}", release.version);
     }
+    // No command lists these.
+    let (cluster, _) = backup_and_key(&release);
+    assert!(!cluster.drains.is_empty() && !cluster.updates.machines.is_empty());
+    let kube_kinds: BTreeSet<_> = cluster.kube.all().map(|object| object.kind).collect();
+    assert_eq!(kube_kinds.len(), KUBE_KINDS, "{kube_kinds:?}");
 }
 
 #[test]
@@ -211,7 +230,12 @@ fn released_kubernetes_objects_are_served() {
         run(controller.command(&program_path("berth")).args(["kubeconfig", "--file"]).arg(&config));
         let mut get = controller.command(&kubectl);
         get.args(["get", "--show-managed-fields", "-o", "json", "--kubeconfig"]).arg(config);
-        let output = get.arg("-f").arg(release.dir.join("kube.yaml")).output().unwrap();
+        for file in ["kube.yaml", "kube-later.yaml"].map(|name| release.dir.join(name)) {
+            if file.exists() {
+                get.arg("-f").arg(file);
+            }
+        }
+        let output = get.output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let mut found = Vec::new();
         lost("", &then, &serde_json::from_slice(&output.stdout).unwrap(), &["resourceVersion"], &mut found);

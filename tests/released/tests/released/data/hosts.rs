@@ -5,7 +5,7 @@ use std::fs;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc;
 
-use berth_backup::{Access, BackupId, Control, Location, NbdServer, Repository};
+use berth_backup::{Access, BackupId, Control, Key, Location, NbdServer, Repository};
 use berth_host::ledger::LedgerEntry;
 use berth_hostd::known_controllers::ControllersFile;
 use berth_hostd::ledger_store::LedgerStore;
@@ -16,9 +16,11 @@ use berth_released::{Release, releases};
 use berth_usage::{Options, Recorder, Subject};
 use serde_json::Value;
 
-use super::{backup_and_key, copy, listed};
+use super::{backup_and_key, copy, data, listed};
 
-const HOSTS: [&str; 2] = ["h1", "h2"];
+fn hosts(release: &Release) -> Vec<String> {
+    listed(release, "host").iter().map(|host| text(&host["metadata"]["name"])).collect()
+}
 
 /// Release 0.1 has neither usage histories nor backups of volumes.
 fn releases_since_0_2() -> impl Iterator<Item = Release> {
@@ -32,7 +34,7 @@ fn text(value: &Value) -> String {
 #[test]
 fn released_host_ledgers_open() {
     for release in releases() {
-        for host in HOSTS {
+        for host in hosts(&release) {
             let dir = tempfile::tempdir().unwrap();
             let data_dir = dir.path().join("data");
             copy(&release, &format!("{host}/data"), &data_dir);
@@ -61,7 +63,7 @@ fn released_host_ledgers_open() {
 fn released_volumes_open_and_grow() {
     for release in releases() {
         let is_blank_and_local = |volume: &Value| {
-            volume["spec"]["size"] == "64MiB" && HOSTS.iter().any(|host| volume["status"]["host"] == *host)
+            volume["spec"]["size"] == "64MiB" && volume["status"]["host"].as_str().is_some_and(|host| !host.is_empty())
         };
         let volume = listed(&release, "volume").into_iter().find(is_blank_and_local).unwrap();
         let dir = tempfile::tempdir().unwrap();
@@ -123,4 +125,22 @@ fn released_backups_of_volumes_are_restored() {
             assert!(fs::read(&disk).unwrap().starts_with(content.as_bytes()), "{id:?}");
         }
     }
+}
+
+#[test]
+fn encrypted_pool_of_release_0_3_has_its_state() {
+    let release = releases().into_iter().find(|release| release.version == "0.3").unwrap();
+    let (cluster, _) = backup_and_key(&release);
+    let pool = cluster.pool(&"safe".parse().unwrap()).unwrap();
+    let key = Key::parse(b"000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f").unwrap();
+    let repository =
+        Repository::new(Location::Directory(data(&release, "pools/safe")), pool.meta.uid).with_key(Some(key));
+    let mut file = Vec::new();
+    repository.extract_state(repository.states().unwrap().first().unwrap(), &mut file).unwrap();
+    let (_, saved) = berth_state::backup::read(&file[..]).unwrap();
+    assert_eq!(saved.info.map(|info| info.id), cluster.info.map(|info| info.id));
+    let (disks, _) = repository.list(None).unwrap();
+    let disks: Vec<_> = disks.into_iter().map(|(disk, _)| disk).collect();
+    let description = repository.read(&disks, true).unwrap().remove(0).description.unwrap();
+    assert!(description.name.as_str().starts_with("guarded-") && description.seed.is_some());
 }

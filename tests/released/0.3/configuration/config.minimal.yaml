@@ -1,0 +1,3 @@
+# What release 0.3 requires, and no more.
+clusters:
+  - name: lab
