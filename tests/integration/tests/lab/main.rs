@@ -32,6 +32,7 @@ mod networks;
 mod placement;
 mod ports;
 mod projects;
+mod readme;
 mod scripts;
 mod situations;
 mod storage;
