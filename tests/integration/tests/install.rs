@@ -143,7 +143,9 @@ fn use_every_feature_on(image: &str) {
         include_str!("server/tpm.sh"),
         include_str!("server/hardware.sh"),
         include_str!("server/running.sh"),
+        include_str!("server/network.sh"),
         include_str!("server/pools.sh"),
+        include_str!("server/import.sh"),
         include_str!("server/uefi.sh"),
     ];
     run_on_server(image, &script.concat(), &packages());
