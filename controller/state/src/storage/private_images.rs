@@ -1,6 +1,6 @@
 //! Who may see, use and change the images of a project (invariant: Private images stay in their project).
 //!
-//! Such an image is data of its project like a volume, so the rights for volumes apply to it (decision 33).
+//! Such an image is data of its project like a volume, so the rights for volumes apply to it (decision 32).
 
 use berth_model::access::Right;
 use berth_model::image::{Image, ImageRef};
