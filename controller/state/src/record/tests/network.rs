@@ -111,6 +111,7 @@ fn network_batch_golden_bytes() {
 fn network_snapshot_golden_bytes() {
     let mut cluster = world_and_commands().0.cluster;
     cluster.info.as_mut().unwrap().version = 2;
+    cluster.time = crate::time::TimeRecord::default();
     assert_golden("v3-network-snapshot.hex", GOLDEN_SNAPSHOT, &split_records(&encode_snapshot(&cluster).unwrap()));
     let stored: Vec<u8> = parse_golden(GOLDEN_SNAPSHOT).flat_map(|(_, bytes)| bytes).collect();
     assert!(decode_snapshot(&stored).unwrap() == cluster);

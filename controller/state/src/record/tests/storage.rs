@@ -177,6 +177,7 @@ fn storage_answers_golden_bytes() {
 fn storage_snapshot_golden_bytes() {
     let mut cluster = world_with_all_jobs().cluster;
     cluster.info.as_mut().unwrap().version = 2;
+    cluster.time = crate::time::TimeRecord::default();
     assert_golden("v3-storage-snapshot.hex", GOLDEN_SNAPSHOT, &split_records(&encode_snapshot(&cluster).unwrap()));
     let stored: Vec<u8> = parse_golden(GOLDEN_SNAPSHOT).flat_map(|(_, bytes)| bytes).collect();
     assert!(decode_snapshot(&stored).unwrap() == cluster);
