@@ -12,7 +12,7 @@ use berth_model::host::{Inventory, Orphan};
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::mobility::MigrationReport;
 use berth_model::session::{PlacedVm, Report, VmReport};
-use berth_model::vm::{DeviceKey, DomainState, Observed, RunStrategy, SeenAddress, StopReason, should_start};
+use berth_model::vm::{DeviceKey, DomainState, Observed, RunEnd, RunStrategy, SeenAddress, StopReason, should_start};
 use berth_model::{Timestamp, Uid, VmUid};
 
 use crate::backend::ObservedDomain;
@@ -208,7 +208,7 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
         reset_count: journal.last_reset_count,
         plug_count,
         plugged,
-        last_end: journal.last_end,
+        last_end: journal.last_end.or_else(|| unseen_single_run(entry, journal)),
         failures: journal.failures,
         trouble: blocker
             .or_else(|| progress.last_error.clone().filter(|_| !is_settled))
@@ -227,6 +227,18 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
             Some(_) | None => None,
         },
     })
+}
+
+/// A run that may have begun under another strategy uses up the strategy `Once`. Unless it is reported, the controller takes a
+/// later start that has failed for the first one, and waits for another attempt.
+fn unseen_single_run(entry: &LedgerEntry, journal: &VmJournal) -> Option<RunEnd> {
+    let is_single = matches!(entry, LedgerEntry::Present(desired) if desired.placed.run == RunStrategy::Once);
+    match journal.run_state {
+        RunState::Stopped { reason: StopReason::StartFailed, since } if is_single && journal.may_have_run => {
+            Some(RunEnd { reason: StopReason::Unknown, at: since })
+        }
+        RunState::Never | RunState::Running { .. } | RunState::Stopped { .. } => None,
+    }
 }
 
 /// Reports that a guest did not react to the request to shut down, because it may have lost data.
