@@ -70,7 +70,10 @@ fn released_volumes_open_and_grow() {
         let volumes_dir = dir.path().join("volumes");
         copy(&release, &format!("{}/volumes", text(&volume["status"]["host"])), &volumes_dir);
         let volumes = DiskDirectory::open(&volumes_dir).unwrap();
-        let uid: VolumeUid = text(&volume["metadata"]["uid"]).parse().unwrap();
+        // A migration gives a volume another file.
+        let (cluster, _) = backup_and_key(&release);
+        let stored = &cluster.volumes[&text(&volume["metadata"]["uid"]).parse::<VolumeUid>().unwrap()];
+        let uid = VolumeUid(cluster.volume_file(stored).unwrap().id);
         let header = || format::read_disk_header(&fs::File::open(volumes.volume_path(uid)).unwrap()).unwrap();
         let content = fs::read(volumes.volume_path(uid)).unwrap();
         assert_eq!((header().format, header().virtual_size), (ImageFormat::Qcow2, Bytes::mib(64)));
