@@ -8,6 +8,9 @@ use crate::machine::checkout;
 /// If there is no such section.
 pub fn documented_commands(page: &str, section: &str) -> Vec<String> {
     let page = std::fs::read_to_string(checkout().join("docs/operations").join(page)).expect("the page is readable");
-    let text = page.split("\n## ").find(|text| text.starts_with(section)).expect("the page has this section");
+    let sections = page.split("\n## ");
+    let subsections = sections.clone().flat_map(|text| text.split("\n### ").skip(1));
+    let text = sections.chain(subsections).find(|text| text.starts_with(section));
+    let text = text.expect("the page has this section");
     text.lines().filter_map(|line| line.strip_prefix("# ")).map(str::to_owned).collect()
 }

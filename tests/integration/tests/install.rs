@@ -130,7 +130,7 @@ fn documented_prometheus_config() -> String {
 
 /// The commands of the manual that let the host daemon use thin pools and LUNs.
 fn allow_block_devices() -> String {
-    documented_commands("pools.md", "Kinds").join("\n") + "\n"
+    documented_commands("pools.md", "Thin pools and LUNs").join("\n") + "\n"
 }
 
 fn use_every_feature_on(image: &str) {
