@@ -76,6 +76,6 @@ pub enum InjectedBug {
     FenceAfterRestore,
     /// Entry time never goes back
     TimeNeverSetBack,
-    /// Deletions by age trust the time of each entry
+    /// Deletions by age trust the latest time of any entry
     WrongTimeBelieved,
 }

@@ -31,7 +31,7 @@ pub(super) fn apply_with_bug(
         cluster.idempotency_cache = IdempotencyCache::default();
     }
     if bug == InjectedBug::WrongTimeBelieved {
-        cluster.time.confirmed_at = batch.proposed_at;
+        cluster.time.confirmed_at = cluster.last_entry_time.max(batch.proposed_at);
     }
     let time_before = cluster.last_entry_time;
     let (mut answers, mut changes) = apply::apply(cluster, batch);
