@@ -1,5 +1,8 @@
 # Uses the guest of running.sh, whose console is logged in.
 step 'a load balancer, an external address and a policy'
+# This server's systemd-networkd takes over every new Ethernet device, and removes its addresses.
+printf '[Match]\nName=uplink\n[Link]\nUnmanaged=yes\n' > /etc/systemd/network/10-uplink.network
+networkctl reload
 ip netns add outside
 ip link add uplink type veth peer name eth0 netns outside
 ip address add 192.0.2.1/24 dev uplink
