@@ -1,5 +1,7 @@
 # Uses the pool on NFS of pools.sh.
 step 'an OVA is exported, and imported into a shared pool'
+# Its two vCPUs take all the threads that the server has for VMs.
+remove_vm db
 berth vm create original --image tiny --cpus 1 --memory 128MiB --performance standard
 berth vm stop original --force
 berth vm export original original.ova

@@ -2,7 +2,6 @@
 # the register CR8 while an interrupt is pending, as UEFI firmware does. Emulated twice, that firmware is too slow to wait
 # for, so only the lab boots a guest with it.
 step 'a VM with Secure Boot and a TPM starts'
-remove_vm db
 modprobe --remove kvm_amd
 systemctl restart libvirtd berth-hostd
 wait_until sh -c 'berth host show h1 | grep PreflightFailed'
