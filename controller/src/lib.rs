@@ -22,6 +22,7 @@ mod health;
 mod hosts;
 mod metrics;
 mod oidc_login;
+mod original;
 mod packaged_images;
 mod peers;
 pub mod restore;

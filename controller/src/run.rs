@@ -33,6 +33,7 @@ use crate::health;
 use crate::hosts::GrpcHosts;
 use crate::metrics::{self, ApiMetrics, RequestMetricsLayer};
 use crate::oidc_login::OidcLogin;
+use crate::original;
 use crate::packaged_images;
 use crate::peers::PeerConnector;
 use crate::sealing::{self, SealingKeyFile};
@@ -57,6 +58,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     let credentials = load_credentials(&config)?;
     let shutdown = berth_telemetry::shutdown_signal().context("cannot listen for signals")?;
     let api = bind(&config.api_listen).await?;
+    original::check_is_not_running(&config.own_member(), &credentials).await?;
     let metrics_at = match &config.metrics_listen {
         Some(address) => Some(bind(address).await?),
         None => None,

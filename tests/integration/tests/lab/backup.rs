@@ -245,3 +245,18 @@ async fn force_new_cluster_requires_confirmation() {
     assert_eq!(api.status().await.unwrap().members.len(), 1);
     disaster.delete(&a).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_of_a_running_controller_does_not_start() {
+    let world = World::up(0).await;
+    let original = std::fs::read_to_string(world.lab().config_path("c1").unwrap()).unwrap();
+    // Like a controller that listens on all addresses of its machine, the copy can open its ports.
+    let lines = original.lines().map(|line| match line.split_once("_listen = ") {
+        Some((port, _)) => format!("{port}_listen = \"127.0.0.1:0\"\n"),
+        None => format!("{line}\n"),
+    });
+    let copy = world.lab().member_dir("c1").unwrap().join("copy.toml");
+    std::fs::write(&copy, lines.collect::<String>()).unwrap();
+    let (code, output) = run_controller(&["--config", copy.to_str().unwrap()]);
+    assert!(code != Some(0) && output.contains("BE-5071: controller c1 already runs"), "{output}");
+}
