@@ -6,6 +6,7 @@
 use berth_model::access::Right;
 use berth_model::image::{Image, Sha256Digest};
 use berth_model::{Actor, Meta, Name};
+use berth_state::history::{ChangeRecord, ObjectKind, Query, StoredObject, list_changes};
 use berth_state::{Body, Cluster, Rejection};
 
 use super::fields::{parse_image_name, parse_project};
@@ -76,17 +77,32 @@ fn authorise_member(view: &Cluster, actor: &Actor, owner: Option<&Name>, request
 
 /// A name for the digest of a private image would give its data to all projects.
 pub(crate) fn authorise_digest(view: &Cluster, actor: &Actor, digest: &str) -> Result<(), Error> {
-    let digest = digest.parse::<Sha256Digest>().ok();
-    let mut same = view.images.values().filter(|image| Some(image.spec.sha256) == digest).peekable();
+    let Ok(digest) = digest.parse::<Sha256Digest>() else { return Ok(()) };
     let may_copy = |meta: &Meta| {
         Image::owner(meta).is_none() || view.is_allowed(actor, Right::VolumeUse, view.project_of_image(meta))
     };
-    if same.peek().is_none() || same.any(|image| may_copy(&image.meta)) {
+    let mut named = view.images.values().filter(|image| image.spec.sha256 == digest).peekable();
+    let is_allowed = if named.peek().is_some() {
+        named.any(|image| may_copy(&image.meta))
+    } else {
+        // Hosts keep the file of a deleted image until they need the space.
+        view.is_allowed(actor, Right::VolumeUse, None) || !was_private(view, digest)
+    };
+    if is_allowed {
         return Ok(());
     }
     let message =
         format!("{actor} may not register this file: it needs the right volume.use in the project that has it");
     Err(Error::new(ErrorKind::Denied, "BE-4005", message).hint("upload the file with 'berth image create --file'"))
+}
+
+/// Whether the history has the deletion of a private image with this digest.
+fn was_private(view: &Cluster, digest: Sha256Digest) -> bool {
+    let of_images = Query { kind: Some(ObjectKind::Image), ..Query::default() };
+    let (changes, _) = list_changes(view, &of_images, usize::MAX).unwrap_or_default();
+    changes.iter().filter_map(ChangeRecord::deleted_object).any(|deleted| {
+        matches!(deleted, StoredObject::Image(image) if image.spec.sha256 == digest && Image::owner(&image.meta).is_some())
+    })
 }
 
 pub(crate) fn delete_image(view: &Cluster, actor: &Actor, name: &str) -> Result<Body, Error> {

@@ -45,6 +45,12 @@ impl ChangeRecord {
     pub const fn moment(&self) -> Moment {
         Moment { time: self.changed_at, revision: self.revision }
     }
+
+    /// The last version of the object, if this change has deleted it.
+    pub fn deleted_object(&self) -> Option<StoredObject> {
+        let undo = self.reverse_diff.as_ref().filter(|_| !self.exists_after)?;
+        decode_body(self.kind, &undo.apply_to(&[])?).ok()
+    }
 }
 
 impl PastObject {

@@ -149,6 +149,12 @@ async fn digest_gives_no_access() {
     for (account, expected) in [("bank", "BE-4005"), ("pub", "BE-4005"), ("ada", "ok")] {
         assert_eq!(code(member.cluster_handle.create_image(&caller(account), &request).await), expected, "{account}");
     }
+    for image in ["mine", "base"] {
+        member.cluster_handle.delete_image(&caller("ada"), image).await.unwrap();
+    }
+    for (account, expected) in [("pub", "BE-4005"), ("ada", "ok")] {
+        assert_eq!(code(member.cluster_handle.create_image(&caller(account), &request).await), expected, "{account}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
