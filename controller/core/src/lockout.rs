@@ -30,14 +30,7 @@ fn refused(message: String, hint: &str) -> Error {
 
 /// Returns the command unless it takes the access of the last administrator who is known to have any.
 pub(crate) fn check(view: &Cluster, caller: &Actor, body: Body, now: Timestamp) -> Result<Body, Error> {
-    let subject = match &body {
-        Body::DeleteAccount { name, .. } => name.as_str(),
-        Body::UpdateAccount { name, remove_grants, .. } if remove_grants.iter().any(Cluster::is_admin_grant) => {
-            name.as_str()
-        }
-        Body::EndCertificates { subject } if subject.role == ActorRole::Operator => subject.name.as_str(),
-        _ => return Ok(body),
-    };
+    let Some(subject) = body.account_that_loses_access() else { return Ok(body) };
     may_ask(view, caller, &body)?;
     if view.accounts.is_empty() && subject == caller.name {
         return Err(refused(

@@ -22,7 +22,11 @@ fn run(world: &mut World, actor: &str, body: Body) {
 
 /// `ada` has created these administrators, herself first.
 fn world_with(admins: &[&str]) -> World {
-    let mut world = World::with_version(1);
+    world_at(1, admins)
+}
+
+fn world_at(version: u32, admins: &[&str]) -> World {
+    let mut world = World::with_version(version);
     for (number, account) in (1..).zip(admins) {
         let (uid, grants) = (Uid::from_bits(number), [admin_grant()].into());
         run(&mut world, "ada", Body::CreateAccount { uid, name: name(account), labels: [].into(), grants });
@@ -82,5 +86,19 @@ fn root_invites_only_administrators() {
         (&["ada", "bo"], "bo", Some("bo")),
     ] {
         assert_eq!(admin_to_invite(&world_with(admins).cluster, requested).ok().as_deref(), expected);
+    }
+}
+
+#[test]
+fn admins_cannot_lock_each_other_out_at_once() {
+    let delete = Body::DeleteAccount { name: name("ada"), expect: Precondition::default() };
+    for second in [revoke("ada"), delete] {
+        let mut world = world_at(4, &["ada", "bo"]);
+        run(&mut world, "ada", revoke("bo"));
+        let answer = world.apply_command(None, operator("bo"), second.clone());
+        assert_eq!(answer.result, Err(berth_state::Rejection::LastAdmin { name: "ada".into() }));
+        // Only with a new certificate can bo change anything.
+        run(&mut world, "bo", create_project_command("shop", []));
+        run(&mut world, "bo", second);
     }
 }

@@ -13,8 +13,9 @@ use berth_model::{Actor, ActorRole, Meta, Millis, Name, Timestamp, Uid};
 
 use super::{check_revision, web_session};
 use crate::cluster::Cluster;
-use crate::command::Precondition;
+use crate::command::{Body, Command, Precondition};
 use crate::digest;
+use crate::history::{Query, list_changes};
 use crate::kinds::ObjectVersions;
 use crate::outcome::{Change, Outcome, Rejection};
 
@@ -119,6 +120,42 @@ fn check_admin_remains(cluster: &Cluster, without: &str) -> Result<(), Rejection
         return Ok(());
     }
     Err(Rejection::LastAdmin { name: without.to_owned() })
+}
+
+/// Longer than a command takes from its admission to the log.
+const MAX_COMMAND_DELAY: Millis = Millis::seconds(60);
+
+/// Rejects that an operator who has just been revoked takes the access of an administrator, with a command that was admitted
+/// before. Otherwise two administrators could lock each other out (invariant: No command locks everybody out).
+pub(super) fn check_author_has_access(cluster: &Cluster, command: &Command, at: Timestamp) -> Result<(), Rejection> {
+    let Some(subject) = command.body.account_that_loses_access() else { return Ok(()) };
+    let is_admin =
+        cluster.accounts.get(subject).is_some_and(|account| account.grants.iter().any(Cluster::is_admin_grant));
+    let mut revocations = cluster.authority.iter().flat_map(|authority| &authority.revoked);
+    let own = revocations.find(|revoked| revoked.who == command.actor && at.since(revoked.at) < MAX_COMMAND_DELAY);
+    let Some(own) = own.filter(|_| is_admin && cluster.info.is_some_and(|info| info.version >= 4)) else {
+        return Ok(());
+    };
+    let actor = command.actor.to_string();
+    let since_revocation = Query { actor: Some(&actor), after: Some(own.from), ..Query::default() };
+    match list_changes(cluster, &since_revocation, 1) {
+        Ok((changes, _)) if changes.is_empty() => Err(Rejection::LastAdmin { name: subject.to_owned() }),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+impl Body {
+    /// The account that this command deletes, revokes, or takes the role of an administrator from.
+    pub fn account_that_loses_access(&self) -> Option<&str> {
+        match self {
+            Self::DeleteAccount { name, .. } => Some(name.as_str()),
+            Self::UpdateAccount { name, remove_grants, .. } if remove_grants.iter().any(Cluster::is_admin_grant) => {
+                Some(name.as_str())
+            }
+            Self::EndCertificates { subject } if subject.role == ActorRole::Operator => Some(&subject.name),
+            _ => None,
+        }
+    }
 }
 
 /// Revokes all certificates of an identity.

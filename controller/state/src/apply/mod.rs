@@ -104,6 +104,7 @@ fn execute(
 ) -> Result<Outcome, Rejection> {
     check_required_version(cluster, &command.body)?;
     access::authorise_command(cluster, &command.actor, &command.body)?;
+    credential::check_author_has_access(cluster, command, at)?;
     sealing::check_sealing_key(cluster, &command.body)?;
     guest_cluster::check_parts(cluster, command)?;
     storage::check_import_limits(cluster, command)?;
