@@ -40,7 +40,7 @@ pub struct Restore {
     /// Restore even if the sealing key of this controller cannot decrypt the secrets in the backup; these secrets are lost
     #[arg(long)]
     without_key: bool,
-    /// Continue to write to the backup pools, which locks the original cluster out of them; otherwise they are only read
+    /// Take the pools from the original cluster; otherwise backups are only read, and shared disks wait for a host of the original
     #[arg(long)]
     take_over: bool,
 }
@@ -57,7 +57,7 @@ pub struct ForceNewCluster {
     /// Lowest incarnation of the new cluster; set it if hosts reject the cluster because they accepted a higher one
     #[arg(long, default_value_t = 0, value_name = "NUMBER")]
     min_incarnation: u64,
-    /// Continue to write to the backup pools, which locks the original cluster out of them; otherwise they are only read
+    /// Take the pools from the original cluster; otherwise backups are only read, and shared disks wait for a host of the original
     #[arg(long)]
     take_over: bool,
 }

@@ -22,7 +22,7 @@ pub(crate) enum Verb {
         /// Name of the pool
         name: String,
     },
-    /// Change the overcommit, witness or monitors of a pool, add LUNs to it, or take its backups over
+    /// Change the overcommit, witness or monitors of a pool, add LUNs to it, or take it over
     #[command(after_help = super::common::UPDATE_HELP)]
     Update {
         #[command(flatten)]
@@ -43,7 +43,7 @@ pub(crate) enum Verb {
         /// For rbd: a monitor of Ceph; may be repeated, and replaces all earlier ones
         #[arg(long = "monitor", value_name = "HOST[:PORT]")]
         monitors: Vec<String>,
-        /// For backups: make the location this cluster's, and lock out any other that uses it; the schedules stay
+        /// For backups: make the location this cluster's, and lock out any other that uses it; the schedules stay. For disks: use them after a restore
         #[arg(long, conflicts_with_all = ["overcommit", "devices", "witness", "no_witness", "monitors"])]
         take_over: bool,
     },

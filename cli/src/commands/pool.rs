@@ -175,7 +175,10 @@ async fn take_over(session: &mut Session<'_>, object: ObjectArgs) -> Result<(), 
     session.print_warnings(&answer.warnings);
     let after = from_answer(answer)?;
     // A request that is repeated with its ID changes no UID either.
-    if after.metadata.uid == before.metadata.uid && (object.request_id.is_none() || after.spec.access.is_none()) {
+    let is_repeated = object.request_id.is_some() && after.spec.access.is_some();
+    // A pool for disks keeps its UID.
+    let has_changed = after.metadata.uid != before.metadata.uid || before.status.withheld && !after.status.withheld;
+    if !has_changed && !is_repeated {
         return Err(
             Failure::failed(format!("the controller is too old to take pool {name} over")).hint("upgrade it first")
         );

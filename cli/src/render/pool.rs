@@ -56,7 +56,7 @@ pub(crate) fn show(pool: &PoolView, style: Style) -> String {
     rows.extend(spec.secret.clone().map(|secret| ("Secret", secret)));
     rows.extend(spec.key.as_ref().map(|key| ("Encrypted", format!("with the key in secret {key}"))));
     rows.extend(spec.access.clone().map(|access| ("Access", access)));
-    let withheld = || format!("only read since the restore, until 'berth pool update {} --take-over'", metadata.name);
+    let withheld = || format!("since the restore, until 'berth pool update {} --take-over'", metadata.name);
     rows.extend(status.withheld.then(|| ("Withheld", withheld())));
     rows.extend(status.being_read.then(|| ("Backups", "not all are listed yet".into())));
     rows.push(("Shared", yes_or_no(status.shared).into()));

@@ -59,7 +59,7 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
     v1::StoragePool {
         // The only annotation of a pool is shown as `withheld`.
         meta: Some((&Meta { annotations: BTreeMap::new(), ..pool.meta.clone() }).into()),
-        withheld: pool.is_withheld(),
+        withheld: pool.is_withheld() || berth_state::restore::are_disks_withheld(view, pool),
         spec: Some(spec),
         shared: kind.is_shared(),
         ready_hosts,

@@ -20,7 +20,7 @@ use berth_model::credential::{Authority, Token, TokenPurpose};
 use berth_model::failover::HostFailover;
 use berth_model::host::{Host, Inventory, Liveness, Topology};
 use berth_model::mobility::{Migration, MigrationState};
-use berth_model::storage::{DiskFile, Job, JobResult};
+use berth_model::storage::{DiskFile, Job, JobResult, Pool, PoolOnHost};
 use berth_model::{Incarnation, Meta, Revision, Timestamp};
 use imbl::{OrdMap, Vector};
 
@@ -128,11 +128,11 @@ fn reset_host(host: &Host, at: Timestamp) -> Host {
 }
 
 /// Marks what the original of a restored state may still use (invariant: A restored cluster takes no pool unasked): the files
-/// of its running jobs and, unless it `takes_over`, its backup pools.
+/// of its running jobs and, unless it `takes_over`, its shared pools.
 pub fn mark_restored(cluster: &Cluster, takes_over: bool) -> Cluster {
     let mut marked = cluster.clone();
     let mark = |meta: &mut Meta| drop(meta.annotations.insert(Meta::RESTORED_ANNOTATION.into(), "true".into()));
-    for pool in cluster.pools().filter(|pool| pool.spec.kind.is_for_backups() && !pool.is_read_only()) {
+    for pool in cluster.pools().filter(|pool| pool.spec.kind.is_shared() && !pool.is_read_only()) {
         let mut pool = pool.clone();
         if takes_over {
             pool.meta.annotations.remove(Meta::RESTORED_ANNOTATION);
@@ -148,6 +148,27 @@ pub fn mark_restored(cluster: &Cluster, takes_over: bool) -> Cluster {
     }
     marked.digest_sum = marked.recompute_digest();
     marked
+}
+
+/// The state of a pool on the hosts that [`are_disks_withheld`] keeps away from it.
+pub const DISKS_WITHHELD: &str = "this cluster was restored, and none of the hosts of its original has reported, so these may \
+    still use the pool; if they are gone, run 'berth pool update --take-over' for it";
+
+pub(crate) fn is_withheld_state(state: &PoolOnHost) -> bool {
+    matches!(state, PoolOnHost::Unavailable { reason } if reason == DISKS_WITHHELD)
+}
+
+/// Whether no host may use a shared pool for disks, because the original of this cluster may still run VMs there.
+///
+/// A host follows only one cluster. So this one has replaced its original as soon as a host reports that knew the pool before.
+pub fn are_disks_withheld(cluster: &Cluster, pool: &Pool) -> bool {
+    let knows_pool =
+        |host: &Host| cluster.pool_on_host(pool, host.uid()).is_some_and(|state| !is_withheld_state(state));
+    // `reset_host` has removed the threads.
+    let has_reported = |host: &Host| !host.inventory.topology.threads.is_empty();
+    pool.meta.is_restored()
+        && !pool.spec.kind.is_for_backups()
+        && !cluster.hosts.values().any(|host| has_reported(host) && knows_pool(host))
 }
 
 /// Whether a file in a shared pool was the target of a job that has failed only after a restore. The original may have completed

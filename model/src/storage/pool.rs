@@ -199,7 +199,7 @@ impl Pool {
 
     /// Whether this cluster was restored, and has not been told that the backup pool is its own. The original may still use it.
     pub fn is_withheld(&self) -> bool {
-        self.meta.is_restored()
+        self.spec.kind.is_for_backups() && self.meta.is_restored()
     }
 
     /// For admission and the leader. `apply` knows only [`Self::is_read_only`], as in release 0.3.

@@ -68,10 +68,11 @@ pub(crate) fn set_up_backup_pool(view: &Cluster, pool: &str, request: &BackupPoo
 
 /// The commands that make the location of a pool this cluster's, and keep its settings and schedules.
 ///
-/// The pool gets a new UID, because hosts of every release stay out of a location whose marker names another one.
+/// A backup pool gets a new UID, because hosts of every release stay out of a location whose marker names another one.
 pub(crate) fn take_over_pool(view: &Cluster, name: &Name, expect: Precondition, uid: Uid) -> Result<Vec<Body>, Error> {
     let in_place = Body::from(BackupCommand::TakeOverPool { pool: name.clone(), uid, expect });
-    if view.info.is_some_and(|info| info.version >= in_place.required_cluster_version()) {
+    let has_disks = view.pool(name).is_some_and(|pool| !pool.spec.kind.is_for_backups());
+    if has_disks || view.info.is_some_and(|info| info.version >= in_place.required_cluster_version()) {
         return Ok(vec![in_place]);
     }
     // Before that, the pool is created again, and the leader finds its backups.

@@ -2,10 +2,10 @@
 
 use berth_model::host::Liveness;
 use berth_model::storage::{JobAction, Pool, PoolAccess};
-use berth_model::testing::{NOW, host_uid, name, operator_actor, vm_spec, vm_uid};
+use berth_model::testing::{MachineShape, NOW, host_uid, name, operator_actor, vm_spec, vm_uid};
 use berth_model::{Bytes, Incarnation};
 use berth_state::restore::{mark_restored, may_be_complete_in_original, start_next_incarnation};
-use berth_state::storage::{SnapshotSource, VolumeContent};
+use berth_state::storage::{SnapshotSource, StorageCommand, VolumeContent};
 use berth_state::testing::World;
 use berth_state::testing::storage::{
     POOL_CAPACITY, create_snapshot, create_volume_in, daily_schedule, new_object, put_schedule,
@@ -94,8 +94,54 @@ async fn take_over_keeps_the_schedules() {
         assert!(ProbeRound::write_probe(after, before.meta.uid).may_initialise);
         world.note_pools(1, POOL_CAPACITY);
         assert_eq!(scheduled(&world), 0, "retention waits for the whole list");
-        assert!(take_over(&other, "nfs").await.unwrap_err().message.contains("stores no backups"));
     }
+    assert!(take_over(&original(4).cluster, "nfs").await.unwrap_err().message.contains("stores no backups"));
+}
+
+/// Whether the leader would ask this host to use the pool `nfs`. Stores the answer otherwise, as the leader does.
+fn offers_nfs(world: &mut World, host: u128) -> bool {
+    let (view, host) = (&world.cluster, host_uid(host));
+    let (nfs, mut round) = (view.pool(&name("nfs")).unwrap(), ProbeRound::default());
+    if let Some(writer) = round.writers(view, nfs).first() {
+        let ready = view.pool_on_host(nfs, host_uid(1)).unwrap();
+        round.record_write(nfs, writer, nfs.meta.uid, ready);
+    }
+    let Err(state) = round.probe(view, nfs, &view.hosts[&host]) else { return true };
+    let pools = vec![(nfs.meta.uid, state)];
+    world.apply_ok(StorageCommand::NotePools { host, pools }.into());
+    false
+}
+
+/// A restored state whose only host with a session is new, and has the number 9.
+fn rehearsal() -> World {
+    let mut world = restored(Cluster::NEWEST_VERSION, false);
+    world.cluster = start_next_incarnation(&world.cluster, NOW, 1, Incarnation(0));
+    world.add_host(9, MachineShape::with_cores(4).inventory());
+    world
+}
+
+#[tokio::test]
+async fn new_host_gets_shared_disks_only_after_take_over() {
+    let mut world = rehearsal();
+    let lost: Vec<_> = world.cluster.hosts.keys().copied().filter(|host| *host != host_uid(9)).collect();
+    for host in lost {
+        assert!(!offers_nfs(&mut world, 9));
+        world.apply_ok(Body::ConfirmDead { host, expect: Precondition::default() });
+    }
+    assert!(!offers_nfs(&mut world, 9));
+    assert!(withheld_pool_warnings(&world.cluster).any(|warning| warning.contains("update nfs --take-over")));
+    let uid = world.cluster.pool(&name("nfs")).unwrap().meta.uid;
+    world.cluster = take_over(&world.cluster, "nfs").await.unwrap();
+    assert!(offers_nfs(&mut world, 9));
+    assert_eq!(world.cluster.pool(&name("nfs")).unwrap().meta.uid, uid);
+}
+
+#[test]
+fn report_of_an_original_host_frees_shared_disks() {
+    let mut world = rehearsal();
+    assert!(!offers_nfs(&mut world, 9));
+    world.add_host(1, MachineShape::with_cores(4).inventory());
+    assert!(offers_nfs(&mut world, 1) && offers_nfs(&mut world, 9));
 }
 
 #[test]

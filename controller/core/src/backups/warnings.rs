@@ -7,17 +7,20 @@ use berth_model::storage::{Pool, Snapshot};
 use berth_model::vm::Vm;
 use berth_model::{Meta, Name};
 use berth_state::Cluster;
+use berth_state::restore::are_disks_withheld;
 
 use super::schedules;
 
 const REMEDY: &str = "use a pool that was created with a key (--key-secret)";
 
-/// One for each pool that a restored cluster only reads.
+/// One for each pool that a restored cluster only reads, or does not use at all.
 pub fn withheld_pool_warnings(view: &Cluster) -> impl Iterator<Item = String> {
-    view.pools().filter(|pool| pool.is_withheld()).map(|pool| {
+    view.pools().filter(|pool| pool.is_withheld() || are_disks_withheld(view, pool)).map(|pool| {
         let name = &pool.meta.name;
+        let effect =
+            if pool.is_withheld() { "takes no backups" } else { "is not used until a host that had it reports" };
         format!(
-            "pool {name} takes no backups, because this cluster was restored and its original may still use the pool; if the \
+            "pool {name} {effect}, because this cluster was restored and its original may still use the pool; if the \
              original is gone, run 'berth pool update {name} --take-over'"
         )
     })

@@ -11,6 +11,7 @@ use berth_model::host::{Host, Liveness};
 use berth_model::storage::{Pool, PoolKind, PoolOnHost, PoolProbe, ShareProof};
 use berth_model::{Bytes, HostUid, Uid};
 use berth_state::Cluster;
+use berth_state::restore::{DISKS_WITHHELD, are_disks_withheld};
 
 use super::text::limit_text;
 
@@ -69,6 +70,9 @@ impl ProbeRound {
         if !is_shared_directory(pool) && (pool.is_initialised || pool.is_only_read() || !pool.spec.kind.is_shared()) {
             return Vec::new();
         }
+        if are_disks_withheld(view, pool) {
+            return Vec::new();
+        }
         let last = self.last_writers.get(&pool.meta.uid).copied();
         let is_proven = |host: &&Host| Some(host.uid()) == last || view.pool_space(pool, host).is_ok();
         let mut hosts: Vec<&Host> = view.hosts.values().map(AsRef::as_ref).collect();
@@ -108,6 +112,10 @@ impl ProbeRound {
 
     /// What a host is asked after the writers, without the secret; or its state, if asking cannot show anything.
     pub(crate) fn probe(&self, view: &Cluster, pool: &Pool, host: &Host) -> Result<PoolProbe, PoolOnHost> {
+        // Invariant: A restored cluster takes no pool unasked.
+        if are_disks_withheld(view, pool) {
+            return Err(PoolOnHost::Unavailable { reason: DISKS_WITHHELD.into() });
+        }
         if !knows_kind(host, pool) {
             let reason = "its daemon is of release 0.2, or has not reached libvirt yet".into();
             return Err(PoolOnHost::Unavailable { reason });

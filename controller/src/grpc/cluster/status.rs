@@ -66,11 +66,7 @@ pub(super) async fn get_cluster_status(
     all.extend(clock_warnings(&view, control.now(), control.clock_state(), &control.wrong_clocks()));
     all.extend(member_warnings);
     let withheld = berth_control::backups::withheld_pool_warnings(&view);
-    all.extend(withheld.map(|message| v1::Warning {
-        kind: "BackupPoolWithheld".into(),
-        member: String::new(),
-        message,
-    }));
+    all.extend(withheld.map(|message| v1::Warning { kind: "PoolWithheld".into(), member: String::new(), message }));
     all.extend(shared.cluster_handle.other_machines().iter().map(|(host, machine)| v1::Warning {
         kind: "OtherMachine".into(),
         member: String::new(),

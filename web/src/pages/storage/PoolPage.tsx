@@ -38,7 +38,7 @@ function Details({ pool }: { pool: StoragePool }) {
               spec?.secret && ["Keys", `Secret ${spec.secret}`],
               holdsBackups(pool) && ["Encrypted", spec?.key ? `With the key in secret ${spec.key}` : "No"],
               spec?.access === "read-only" && ["Access", "Read-only"],
-              pool.withheld && ["Withheld", "Only read since the restore of this cluster, until you take it over"],
+              pool.withheld && ["Withheld", "Since the restore of this cluster, until you take it over"],
               ["Shared", pool.shared ? "Yes, all its hosts see the same data" : "No, each host has its own"],
             ]}
           />

@@ -40,7 +40,7 @@ export function kindOf({ spec }: StoragePool): string {
 export function PoolBadge({ pool }: { pool: StoragePool }) {
   if (pool.health.startsWith("HEALTH_ERR")) return <Badge tone="bad">Ceph error</Badge>;
   if (pool.health.startsWith("HEALTH_WARN")) return <Badge tone="warn">Ceph warning</Badge>;
-  if (pool.withheld) return <Badge tone="warn">Only read</Badge>;
+  if (pool.withheld) return <Badge tone="warn">Withheld</Badge>;
   if (pool.readyHosts > 0 && pool.missingImages.length > 0) return <Badge tone="warn">Lacks images</Badge>;
   return pool.readyHosts > 0 ? (
     <Badge tone="good">On {plural(pool.readyHosts, "host")}</Badge>
@@ -202,7 +202,8 @@ function EditPool({ pool: { meta, spec }, onClose }: Closable & { pool: StorageP
   );
 }
 
-function TakeOverPool({ pool: { meta }, onClose }: Closable & { pool: StoragePool }) {
+function TakeOverPool({ pool, onClose }: Closable & { pool: StoragePool }) {
+  const { meta } = pool;
   return (
     <ConfirmChange
       title={`Take the pool ${meta?.name} over?`}
@@ -210,7 +211,11 @@ function TakeOverPool({ pool: { meta }, onClose }: Closable & { pool: StoragePoo
       done={`Taking the pool ${meta?.name} over`}
       method={PoolService.method.updatePool}
       request={() => ({ write: writeTo(meta), name: meta?.name ?? "", takeOver: true })}
-      loses={["Any other cluster that uses this location can no longer write backups there."]}
+      loses={[
+        holdsBackups(pool)
+          ? "Any other cluster that uses this location can no longer write backups there."
+          : "If the original cluster still runs VMs on these disks, they may start twice and destroy their data.",
+      ]}
       onClose={onClose}
     />
   );
@@ -239,7 +244,7 @@ export function usePoolActions(): (pool: StoragePool) => MenuItem[] {
     const mayChange = can("cluster.update", "") && !isBuiltIn;
     return [
       mayChange && !holdsBackups(pool) && { label: "Change…", onSelect: opener(EditPool, { pool }) },
-      mayChange && holdsBackups(pool) && { label: "Take over…", onSelect: opener(TakeOverPool, { pool }) },
+      mayChange && (holdsBackups(pool) || pool.withheld) && { label: "Take over…", onSelect: opener(TakeOverPool, { pool }) },
       mayChange && { label: "Delete…", danger: true, onSelect: opener(DeletePool, { pool }) },
     ];
   };

@@ -9,6 +9,7 @@ use berth_model::{Bytes, Meta, Name, Uid};
 
 use super::replace::{self, Scope};
 use super::{check_revision, copy, derive_uid, job, not_found, pool, recreate, refused, snapshot};
+use crate::restore::{are_disks_withheld, is_withheld_state};
 use crate::storage::{BackupCommand, BackupRef};
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
 
@@ -140,15 +141,32 @@ fn take_over(
     uid: Uid,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
-    let mut pool = find_pool(cluster, name)?;
+    let mut pool = pool::find(cluster, name)?.clone();
     check_revision("pool", name, pool.meta.revision, expect)?;
-    pool.meta.uid = uid;
+    if !pool.spec.kind.is_for_backups() {
+        return take_over_disks(cluster, changes, pool);
+    }
     pool.meta.annotations.remove(Meta::RESTORED_ANNOTATION);
+    pool.meta.uid = uid;
     (pool.is_initialised, pool.backups.access, pool.backups.is_being_read) = (false, PoolAccess::TakeOver, true);
     // The newest state in the pool may be that of the other cluster, so the schedules save this one at once.
     pool.backups.state_saved_at.clear();
     // To those who watch, an object never changes its UID.
     cluster.set_pool(changes, name, None);
+    Ok(put_pool(cluster, changes, pool))
+}
+
+/// The pool keeps its UID, which its disks name. Its hosts have not checked it yet.
+fn take_over_disks(cluster: &mut Cluster, changes: &mut Vec<Change>, mut pool: Pool) -> Result<Outcome, Rejection> {
+    if !are_disks_withheld(cluster, &pool) {
+        return Err(refused(format!("pool {} stores no backups, and is not withheld", pool.meta.name)));
+    }
+    for (host, states) in cluster.storage.pools_on_hosts.clone() {
+        if cluster.pool_on_host(&pool, host).is_some_and(is_withheld_state) {
+            cluster.set_pools_on_host(host, states.iter().filter(|(uid, _)| *uid != pool.meta.uid).cloned().collect());
+        }
+    }
+    pool.meta.annotations.remove(Meta::RESTORED_ANNOTATION);
     Ok(put_pool(cluster, changes, pool))
 }
 
