@@ -5,7 +5,7 @@ import { FailoverService, PowerAction } from "@/gen/berth/v1/failover_pb";
 import { type Host, HostService, Liveness, type Orphan } from "@/gen/berth/v1/host_pb";
 import { TaintEffect } from "@/gen/berth/v1/rules_pb";
 import { labelsInput, plural } from "@/lib/format";
-import { CheckField, ChoiceField, FieldRow, type MenuItem, SelectField, TextField, useFields } from "@/ui";
+import { CheckField, ChoiceField, FieldRow, type MenuItem, SelectField, TextField, toast, useFields } from "@/ui";
 
 import { ChangeForm, type Closable, ConfirmChange, useOpener } from "../shared/Change";
 import { CountField, LabelsField, Repeated, SecretField } from "../shared/fields";
@@ -187,6 +187,10 @@ function ConfirmDead({ host, onClose }: Props) {
       typeName={name}
       method={HostService.method.confirmDead}
       request={() => ({ ...target(host), nameAgain: name })}
+      after={({ vmsWithNewDisk: vms }) => {
+        if (vms.length > 0)
+          toast.warning(`These VMs get a new boot disk, and only ${name} has their data: ${vms.join(", ")}`);
+      }}
       loses={[
         `The placements of ${plural(host.use?.vms ?? 0, "VM")}, which start on other hosts.`,
         "What they wrote to local boot disks: those are created anew from their images.",
@@ -211,7 +215,10 @@ function RemoveHost({ host, onClose }: Props) {
       typeName={name}
       method={HostService.method.removeHost}
       request={() => ({ ...target(host), neverReturns: values.neverReturns })}
-      after={() => navigate("/hosts")}
+      after={({ lost }) => {
+        if (lost.length > 0) toast.warning(`Lost with ${name}: ${lost.join("; ")}`);
+        navigate("/hosts");
+      }}
       loses={[
         "Its labels, location and taints.",
         values.neverReturns && "The volumes, snapshots and images that only it has.",

@@ -244,7 +244,8 @@ export function usePoolActions(): (pool: StoragePool) => MenuItem[] {
     const mayChange = can("cluster.update", "") && !isBuiltIn;
     return [
       mayChange && !holdsBackups(pool) && { label: "Change…", onSelect: opener(EditPool, { pool }) },
-      mayChange && (holdsBackups(pool) || pool.withheld) && { label: "Take over…", onSelect: opener(TakeOverPool, { pool }) },
+      mayChange &&
+        (holdsBackups(pool) || pool.withheld) && { label: "Take over…", onSelect: opener(TakeOverPool, { pool }) },
       mayChange && { label: "Delete…", danger: true, onSelect: opener(DeletePool, { pool }) },
     ];
   };
