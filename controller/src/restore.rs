@@ -119,11 +119,7 @@ impl Restore {
              - VMs deleted after the backup exist again\n\
              - accounts are those of the backup: if no administrator can log in, run 'berth-controller invite-admin'\n\
              - add controllers with 'berth cluster member add'; their data directories must be empty\n{}",
-            config.name,
-            written.incarnation,
-            written.revision,
-            head.revision,
-            withheld_pools(&cluster)
+            config.name, written.incarnation, written.revision, head.revision, written.withheld_pools
         ))
     }
 }
@@ -178,14 +174,9 @@ impl ForceNewCluster {
             written.revision,
             if others.is_empty() { "none known".to_owned() } else { others.join(", ") },
             previous.display(),
-            withheld_pools(&cluster)
+            written.withheld_pools
         ))
     }
-}
-
-/// Lines of the report.
-fn withheld_pools(cluster: &Cluster) -> String {
-    withheld_pool_warnings(cluster).flat_map(|warning| ["- ".to_owned(), warning, "\n".to_owned()]).collect()
 }
 
 /// A path next to the data directory.
@@ -198,6 +189,8 @@ fn sibling_path(data: &Path, suffix: &str) -> PathBuf {
 struct RestoredCluster {
     incarnation: u64,
     revision: u64,
+    /// Lines of the report.
+    withheld_pools: String,
 }
 
 /// Writes the next incarnation of a state to a new data directory.
@@ -216,7 +209,9 @@ fn write_data_directory(
     let Some(info) = renewed.info else {
         bail!("BE-5033: the state contains no cluster ID, because its cluster was never formed")
     };
-    let written = RestoredCluster { incarnation: info.incarnation.0, revision: renewed.revision.0 };
+    let withheld_pools =
+        withheld_pool_warnings(&renewed).flat_map(|warning| ["- ".to_owned(), warning, "\n".to_owned()]).collect();
+    let written = RestoredCluster { incarnation: info.incarnation.0, revision: renewed.revision.0, withheld_pools };
     let member = Member {
         id: config.id(),
         name: config.name.to_string(),

@@ -15,6 +15,7 @@ use berth_model::{Bytes, Meta, Millis, Name};
 use berth_proto::v1;
 use berth_proto::v1::pool_service_server::PoolService;
 use berth_state::Cluster;
+use berth_state::restore::are_disks_withheld;
 use tonic::{Request, Response, Status};
 
 use super::{ServiceContext, auth, caller, error};
@@ -59,7 +60,7 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
     v1::StoragePool {
         // The only annotation of a pool is shown as `withheld`.
         meta: Some((&Meta { annotations: BTreeMap::new(), ..pool.meta.clone() }).into()),
-        withheld: pool.is_withheld() || berth_state::restore::are_disks_withheld(view, pool),
+        withheld: pool.is_withheld() || are_disks_withheld(view, pool),
         spec: Some(spec),
         shared: kind.is_shared(),
         ready_hosts,
@@ -81,10 +82,12 @@ fn missing_images(view: &Cluster, pool: &Pool) -> Vec<v1::MissingPoolImage> {
     /// The rest appears when these have been copied.
     const MAX_LISTED: usize = 100;
     let missing = view.missing_pool_images().remove(&pool.meta.name).unwrap_or_default();
+    let is_withheld = are_disks_withheld(view, pool);
     let to_wire = |image: &Sha256Digest| {
         let reason = match pool.images.get(image) {
             Some(ImageInPool::Failed { reason }) => reason,
             Some(ImageInPool::Unsupported) => "no host of the pool can store images; upgrade berth-hostd",
+            None if is_withheld => "the pool may have it; no host can look while the pool is withheld",
             Some(ImageInPool::Stored) | None => "it is being copied",
         };
         v1::MissingPoolImage { sha256: image.to_string(), reason: reason.into() }

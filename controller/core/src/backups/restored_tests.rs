@@ -12,7 +12,7 @@ use berth_state::testing::storage::{
 };
 use berth_state::{Body, Cluster, Precondition};
 
-use super::{Scheduler, withheld_pool_warnings};
+use super::{Scheduler, unreported_hosts_warning, withheld_pool_warnings};
 use crate::admit::{self, CreateSnapshot, PoolChanges, ScheduleChanges, Target};
 use crate::in_memory::TestController;
 use crate::storage::{ProbeRound, access_of_pool};
@@ -125,10 +125,12 @@ async fn new_host_gets_shared_disks_only_after_take_over() {
     let mut world = rehearsal();
     let lost: Vec<_> = world.cluster.hosts.keys().copied().filter(|host| *host != host_uid(9)).collect();
     for host in lost {
+        assert!(unreported_hosts_warning(&world.cluster).unwrap().contains("berth host confirm-dead h"));
         assert!(!offers_nfs(&mut world, 9));
         world.apply_ok(Body::ConfirmDead { host, expect: Precondition::default() });
     }
     assert!(!offers_nfs(&mut world, 9));
+    assert_eq!(unreported_hosts_warning(&world.cluster), None);
     assert!(withheld_pool_warnings(&world.cluster).any(|warning| warning.contains("update nfs --take-over")));
     let uid = world.cluster.pool(&name("nfs")).unwrap().meta.uid;
     world.cluster = take_over(&world.cluster, "nfs").await.unwrap();
@@ -158,4 +160,15 @@ fn job_that_fails_after_a_restore_leaves_its_shared_files() {
         let JobAction::Delete { file } = &world.cluster.running_jobs().next().unwrap().action else { panic!() };
         assert_eq!(may_be_complete_in_original(&world.cluster, file), is_restored);
     }
+}
+
+#[test]
+fn image_may_be_in_a_withheld_pool() {
+    let mut world = rehearsal();
+    for host in [2, 9] {
+        world.set_liveness(host_uid(host), Liveness::Lost);
+        world.apply_ok(Body::RemoveHost { host: host_uid(host), never_returns: true, expect: Precondition::default() });
+    }
+    let losses = world.cluster.last_copies_on(&world.cluster.hosts[&host_uid(1)]);
+    assert!(losses[0].starts_with("image tiny") && losses[0].ends_with("such as nfs has it"), "{losses:?}");
 }

@@ -26,6 +26,20 @@ pub fn withheld_pool_warnings(view: &Cluster) -> impl Iterator<Item = String> {
     })
 }
 
+/// Says what waits for hosts that have not reported since a restore.
+pub fn unreported_hosts_warning(view: &Cluster) -> Option<String> {
+    let mut silent = view.hosts.values().filter(|host| host.awaiting_report_since.is_some());
+    let name = &silent.next()?.meta.name;
+    let others = match silent.count() {
+        0 => String::new(),
+        count => format!(" (and {count} more)"),
+    };
+    Some(format!(
+        "host {name}{others} has not reported since the restore, so failover, and backups and starts of VMs in shared pools, may \
+         wait; if it is dead, run 'berth host confirm-dead {name}'"
+    ))
+}
+
 fn is_plain(pool: &Pool) -> bool {
     pool.spec.kind.is_for_backups() && pool.backups.key.is_none() && !pool.is_read_only()
 }

@@ -67,6 +67,11 @@ pub(super) async fn get_cluster_status(
     all.extend(member_warnings);
     let withheld = berth_control::backups::withheld_pool_warnings(&view);
     all.extend(withheld.map(|message| v1::Warning { kind: "PoolWithheld".into(), member: String::new(), message }));
+    all.extend(berth_control::backups::unreported_hosts_warning(&view).map(|message| v1::Warning {
+        kind: "HostNotReported".into(),
+        member: String::new(),
+        message,
+    }));
     all.extend(shared.cluster_handle.other_machines().iter().map(|(host, machine)| v1::Warning {
         kind: "OtherMachine".into(),
         member: String::new(),

@@ -8,6 +8,7 @@ use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::vm::Vm;
 
 use crate::Cluster;
+use crate::restore::are_disks_withheld;
 
 impl Cluster {
     /// Everything that the cluster would lose with this host, each as users name it. Visits all objects.
@@ -24,7 +25,10 @@ impl Cluster {
             .vms_with_disk_left_on(host)
             .map(|vm| format!("the former boot disk of VM {} of project {}", vm.meta.name, vm.meta.project));
         let orphans = host.orphans.iter().map(|orphan| format!("the local disks of orphan {}", orphan.vm));
-        let images = self.images_only_on(host).into_iter().map(|image| self.describe_image(image));
+        let withheld = self.pools().find(|pool| pool.spec.kind.stores_images() && are_disks_withheld(self, pool));
+        let doubt = withheld.map(|pool| format!(" unless a withheld pool such as {} has it", pool.meta.name));
+        let images = self.images_only_on(host).into_iter();
+        let images = images.map(|image| self.describe_image(image) + doubt.as_deref().unwrap_or_default());
         images.chain(volumes).chain(snapshots).chain(boot_disks).chain(orphans).collect()
     }
 
