@@ -54,6 +54,9 @@ pub(super) fn run_mixture(release: &Release, todays: &[&str]) -> Result<()> {
         put(if todays.contains(&program) { &current_dir } else { &kept }, program)?;
     }
     put(&kept, released::TESTS)?;
+    // It is the watchdog of the hosts in tests of failover.
+    put(&current_dir, "berth-lab")?;
+    allow_added_resources(&kept.with_file_name("source"))?;
     let mut tests = checkout::command(&dir.path().join(released::TESTS).to_string_lossy());
     tests.env("BERTH_PROVIDER", provider::ensure()?).env("BERTH_KUBECTL", kubectl::ensure()?);
     tests.env("BERTH_IMAGE_TINY", image::ensure("tiny", false)?.to_json());
@@ -64,4 +67,16 @@ pub(super) fn run_mixture(release: &Release, todays: &[&str]) -> Result<()> {
         tests.args(release.need_fixed_controller.iter().flat_map(|test| ["--skip", test]));
     }
     checkout::run(tests.arg("--test-threads=1").args(release.tests))
+}
+
+/// A transcript of kubectl lists all resources of the Kubernetes API. Each must still be there, but new ones break no program.
+fn allow_added_resources(source: &Path) -> Result<()> {
+    const COMMAND: &str = "$ kubectl api-resources -o name";
+    let file = source.join("tests/integration/tests/lab/kube/objects.txt");
+    // Release 0.1 has no such file, and a file that was changed already no longer has this line.
+    let transcript = fs::read_to_string(&file).unwrap_or_default();
+    let Some((before, after)) = transcript.split_once(&format!("{COMMAND}\n")) else { return Ok(()) };
+    let resources: Vec<_> = after.lines().take_while(|line| !line.starts_with('$')).collect();
+    let changed = format!("{before}{COMMAND} | grep -xF -e {}\n{after}", resources.join(" -e "));
+    fs::write(&file, changed).with_context(|| format!("cannot write {}", file.display()))
 }
