@@ -65,7 +65,7 @@ pub(crate) const RELEASES: [Release; 3] = [
             "failover::vm_of_dead_host",
             "migration::guests::guests_keep_data",
             "migration::slow_migration",
-            "storage::disaster::pool_of_release",
+            "storage::recovery::damaged_backups",
             "updates::update_commands",
             "web::",
         ],

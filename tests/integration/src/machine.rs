@@ -143,7 +143,13 @@ pub(crate) fn faketime_library() -> PathBuf {
 /// Runs `./x` and returns its output.
 fn run_x_command(arguments: &[&str]) -> String {
     let root = checkout();
-    let output = Command::new(root.join("x")).args(arguments).current_dir(&root).output();
+    let mut command = Command::new(root.join("x"));
+    // Build scripts of dependencies read the variables of this test's package, so cargo would build them again.
+    let is_of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_of_package)) {
+        command.env_remove(name);
+    }
+    let output = command.args(arguments).current_dir(&root).output();
     let output = output.unwrap_or_else(|error| panic!("cannot run ./x: {error}"));
     assert!(
         output.status.success(),

@@ -16,6 +16,8 @@ async fn backup_names(world: &World) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn pool_of_release_0_2_is_read_and_taken_over() {
     let world = &World::up(1).await;
+    // This waits for the host. Before its first report, `pool create` has no host to wait for, and lists no backups.
+    world.add_idle_image().await;
     let (dir, released) = (world.lab().state_dir(), Path::new(env!("CARGO_MANIFEST_DIR")).join("../released/0.2"));
     shell(dir, &format!("cp -r '{}/data/pools/vault' vault; cp -r vault original", released.display()));
     let create = format!("pool create vault --kind backup-directory --path {}/vault", dir.display());
