@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Starts the developer commands: installs the packages that this machine lacks, then runs xtask. See `./x --help`.
 #
-# Works on Debian 12 and 13 and on Ubuntu 24.04, as root or with sudo. Installs only missing packages; if there are none, this
-# takes less than 0.1 s. The script has no list of machines or mirrors: it asks apt what can be installed and from where.
+# Works on Debian 12 and 13, as root or with sudo; on Ubuntu 24.04 it has not been tested. Installs only missing packages; if there
+# are none, this takes less than 0.1 s. The script has no list of machines or mirrors: it asks apt what can be installed and from where.
 set -euo pipefail
 cd "$(dirname "$0")"
 
