@@ -66,7 +66,7 @@ fn main() {
         .expect("code can be generated from the descriptors");
     let file = out.join("berth.v1.rs");
     let code = fs::read_to_string(&file).expect("the code was just generated");
-    fs::write(file, without_async_trait(&code)).expect("OUT_DIR is writable");
+    fs::write(file, with_shared_unary_calls(&without_async_trait(&code))).expect("OUT_DIR is writable");
 }
 
 /// Makes the methods of the servers' traits return `impl Future`, so that they are implemented with plain `async fn`.
@@ -83,4 +83,25 @@ fn without_async_trait(code: &str) -> String {
         let (result, rest) = rest.split_once(';').expect("a method of a server has no body");
         format!("{code}  fn {head} -> impl Future<Output = {result}> + Send;{rest}")
     })
+}
+
+/// Makes the unary methods of clients and servers use `crate::unary`.
+fn with_shared_unary_calls(code: &str) -> String {
+    let with_clients = replace_calls(
+        code,
+        "self.inner.unary(req, path, codec).await",
+        "crate::unary::decode_response(self.inner.unary(req.map(crate::unary::AnyMessage::new), path, codec).await?)",
+    );
+    replace_calls(&with_clients, "grpc.unary(method, req)", "grpc.unary(crate::unary::AnyMethod::new(method), req)")
+}
+
+/// Replaces each call, and the codec that is created before it.
+fn replace_calls(code: &str, call: &str, replacement: &str) -> String {
+    let (methods, rest) = code.rsplit_once(call).expect("tonic generates unary calls in this form");
+    let mut changed = String::new();
+    for method in methods.split(call) {
+        let (before, after) = method.rsplit_once("tonic_prost::ProstCodec::default()").expect("each call has a codec");
+        changed.extend([before, "crate::unary::AnyCodec", after, replacement]);
+    }
+    changed + rest
 }

@@ -10,6 +10,7 @@
 pub mod convert;
 pub mod page;
 pub mod status;
+mod unary;
 
 #[allow(
     missing_docs,

@@ -58,7 +58,7 @@ pub fn migration_to_wire<'a>(migration: &Migration, host_name: impl Fn(HostUid) 
     }
 }
 
-/// Unspecified means live.
+/// Converts the method of a migration; an unspecified one means a live migration.
 pub fn migration_method_from_wire(number: i32) -> Result<MigrationMethod, ConvertError> {
     if number == 0 { Ok(MigrationMethod::Live) } else { enums::migration_method(number, "method") }
 }
