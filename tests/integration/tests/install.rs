@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
 
+use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -166,6 +167,35 @@ fn run_on_pair(first: &str, second: &str, files: &[PathBuf]) {
     run_on_two_servers("server-13", [&scripts[0], &scripts[1]], files);
 }
 
+/// The start of the script of one of three servers, whose names begin with this prefix.
+fn start_of_three(prefix: &str, number: u8) -> String {
+    format!("{PREPARATION}number={number} name={prefix}{number}\n{}", include_str!("server/trio.sh"))
+}
+
+/// All commands of the tutorial, as lines of a script for its first server.
+fn tutorial_commands() -> String {
+    let page = std::fs::read_to_string(checkout().join("docs/operations/tutorial.md")).unwrap();
+    let blocks = page.split("```console\n").skip(1).map(|block| block.split_once("```").unwrap().0);
+    let mut script = String::new();
+    for line in blocks.flat_map(str::lines) {
+        let (server, command) = line.split_once("# ").unwrap();
+        writeln!(script, "as_printed {server} '{}'", command.replace('\'', r"'\''")).unwrap();
+    }
+    script
+}
+
+#[test]
+fn tutorial_leads_to_protected_vm_and_backup() {
+    let first = [
+        &start_of_three("s", 1),
+        include_str!("server/tutorial.sh"),
+        &tutorial_commands(),
+        "check_what_the_tutorial_promises\n",
+    ];
+    let other = |number| start_of_three("s", number) + "execute_commands\n";
+    run_on_three_servers("server-13", [&first.concat(), &other(2), &other(3)], &packages());
+}
+
 #[test]
 fn five_commands_start_a_vm_under_systemd() {
     let script = [PREPARATION, &first_cluster().concat(), QUICK_CHECKS, HIGH_TEMPLATE].concat();
@@ -195,7 +225,7 @@ fn hung_server_is_reset_before_its_vm_starts_elsewhere() {
 
 #[test]
 fn vm_on_ceph_survives_its_server() {
-    let start = |number: u8| format!("{PREPARATION}number={number}\n{}", include_str!("server/trio.sh"));
+    let start = |number: u8| start_of_three("h", number) + include_str!("server/ceph-host.sh");
     let function = |name, section| format!("{name}() {{\n{}\n}}\n", documented_commands("ceph.md", section).join("\n"));
     let first = [
         start(1),

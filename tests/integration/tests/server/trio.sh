@@ -1,6 +1,7 @@
-# The start of the scripts of three servers, with $number 1 to 3: their network, and a way for the first to run commands on the others.
-hostname "h$number"
-echo "127.0.1.1 h$number" >> /etc/hosts
+# The start of the scripts of three servers, with a $name and a $number from 1 to 3: their network, and a way for the first to run
+# commands on the others.
+hostname "$name"
+echo "127.0.1.1 $name" >> /etc/hosts
 ip address delete 10.0.0.1/32 dev lo
 link=$(basename "$(dirname "$(grep -l "^52:54:00:00:01:0$number" /sys/class/net/*/address)")")
 ip address add "10.0.0.$number/24" dev "$link"
@@ -33,9 +34,3 @@ execute_commands() {
         echo $status > "/shared/status-$number"
     done
 }
-
-# Ceph measures each new disk, which takes emulated CPUs many minutes.
-echo CEPH_ARGS=--osd-mclock-skip-benchmark=true >> /etc/default/ceph
-# A manager loads each module into an interpreter of its own, also those that are off. That takes minutes too.
-rm -r /usr/share/ceph/mgr/{alerts,influx,insights,localpool,mirroring,nfs,osd_*,prometheus,restful,selftest,snap_schedule,stats,telegraf,test_*,zabbix}
-python3 -m compileall -q -l /usr/share/ceph/mgr
