@@ -277,6 +277,8 @@ if [ ! -e "$target" ] && [ -d "$kept" ]; then
     if cp -a "$kept" "$target.partial" 2> /dev/null; then mv "$target.partial" "$target"; else rm -rf "$target.partial"; fi
 fi
 
-# The first build of xtask takes half a minute.
+# The first build of xtask takes two minutes.
 [ -x "$target/debug/xtask" ] || say "building xtask"
-exec cargo run --quiet --package xtask -- "$@"
+# The same selection as in xtask/src/build.rs, so that the programs and tests use the crates that are compiled here.
+cargo build --quiet --no-default-features --features berth-hostd/sim --package berth-features --package xtask --bin xtask
+exec "$target/debug/xtask" "$@"

@@ -8,6 +8,7 @@ use berth_controller::config::Config;
 use clap::Parser;
 
 /// A leader mostly allocates and frees small messages (decision 6).
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

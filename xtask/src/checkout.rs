@@ -66,7 +66,7 @@ pub(crate) fn command(program: &str) -> Command {
     command
 }
 
-/// The cargo that started this program, without the variables that it set for xtask's own package. Build scripts of dependencies
+/// Cargo, without the variables that it sets for the package of a running test. Build scripts of dependencies
 /// read these variables: with other values they would run again, and everything that depends on them would be rebuilt.
 pub(crate) fn cargo() -> Command {
     let mut cargo = command(&env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
@@ -75,6 +75,12 @@ pub(crate) fn cargo() -> Command {
         cargo.env_remove(name);
     }
     cargo
+}
+
+/// The paths of all source files in Rust, also of those that git does not track yet.
+pub(crate) fn rust_files() -> Result<Vec<String>> {
+    let arguments = ["ls-files", "--cached", "--others", "--exclude-standard", "-z", "*.rs"];
+    Ok(output(command("git").args(arguments))?.split_terminator('\0').map(str::to_owned).collect())
 }
 
 /// Standard output of a command that must succeed; its standard error is shown only when it fails.

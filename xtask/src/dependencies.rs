@@ -5,7 +5,7 @@
 //! copy without the workspace's crates, and the script `x` copies it into a checkout that has no target directory.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -18,6 +18,9 @@ const PART: &str = "dependencies";
 
 /// Directories of the profiles that `./x test` builds with.
 const PROFILES: [&str; 2] = ["debug", "simulation"];
+
+/// Few enough for one command line.
+const FILES_PER_COMMAND: usize = 500;
 
 /// A larger directory contains mostly outdated versions and is not saved; the next checkout then builds its dependencies itself.
 const MAX_BYTES: u64 = 8 << 30;
@@ -34,7 +37,9 @@ pub(crate) fn keep(turns: &str) -> Result<()> {
         return Ok(());
     }
     let new = part.unfinished()?;
-    copy(&lab::target(), new.path())?;
+    for profile in PROFILES {
+        copy(profile, new.path())?;
+    }
     remove(&noted)?;
     if kept.exists() {
         fs::remove_dir_all(&kept).with_context(|| format!("cannot remove {}", kept.display()))?;
@@ -46,18 +51,37 @@ pub(crate) fn keep(turns: &str) -> Result<()> {
     Ok(())
 }
 
-/// Copies a target directory without the workspace's crates. Cargo removes by name: if a test program has the name of a
+/// Copies what a profile has built, without the workspace's crates. Cargo removes by name: if a test program has the name of a
 /// dependency, the dependency is removed too.
-pub(crate) fn copy(target: &Path, to: &Path) -> Result<()> {
-    for name in PROFILES.iter().copied().chain(["CACHEDIR.TAG"]).filter(|name| target.join(name).exists()) {
-        checkout::run(Command::new("cp").arg("-a").arg(target.join(name)).arg(to))?;
+pub(crate) fn copy(profile: &str, to: &Path) -> Result<()> {
+    let (target, copied) = (lab::target(), to.join(profile));
+    let built = target.join(profile);
+    if !built.join("deps").exists() {
+        return Ok(());
     }
-    for profile in PROFILES.iter().filter(|profile| to.join(profile).exists()) {
-        let name = if *profile == "debug" { "dev" } else { profile };
-        let clean = ["clean", "--quiet", "--workspace", "--profile", name, "--target-dir"];
-        checkout::run(checkout::cargo().args(clean).arg(to))?;
+    // Cargo's own lock, so that no build changes the files meanwhile.
+    let lock = fs::File::create(built.join(".cargo-lock"))?;
+    lock.lock().with_context(|| format!("cannot lock {}", built.display()))?;
+    fs::create_dir_all(copied.join("deps"))?;
+    let copy_into = |dir: &Path, files: &[PathBuf]| checkout::output(Command::new("cp").arg("-a").args(files).arg(dir));
+    copy_into(&copied, &[built.join(".fingerprint"), built.join("build")])?;
+    if target.join("CACHEDIR.TAG").exists() {
+        copy_into(to, &[target.join("CACHEDIR.TAG")])?;
     }
-    Ok(())
+    // Programs and the workspace's libraries are most of the bytes, and would only be removed again.
+    let is_dependency = |file: &PathBuf| {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        file.extension().is_some_and(|extension| extension != "o") && !name.contains("berth_")
+    };
+    let files = fs::read_dir(built.join("deps"))?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    for part in files.into_iter().filter(is_dependency).collect::<Vec<_>>().chunks(FILES_PER_COMMAND) {
+        copy_into(&copied.join("deps"), part)?;
+    }
+    drop(lock);
+
+    let name = if profile == "debug" { "dev" } else { profile };
+    let clean = ["clean", "--quiet", "--workspace", "--profile", name, "--target-dir"];
+    checkout::run(checkout::cargo().args(clean).arg(to))
 }
 
 /// Everything that the built dependencies depend on: their versions, features and profiles, and the compiler.

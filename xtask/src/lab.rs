@@ -2,12 +2,11 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use berth_lab::{Binaries, Lab, Options};
 use clap::Subcommand;
 
-use crate::checkout;
-use crate::image;
+use crate::{build, checkout, image};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Args {
@@ -52,20 +51,24 @@ pub(crate) fn binaries() -> PathBuf {
     target().join("debug")
 }
 
-/// Builds the programs that a lab runs, and `berth`.
-pub(crate) fn build() -> Result<()> {
+/// Builds the programs, and meanwhile the images and the web console, which mostly wait for downloads.
+fn build_all(images: &[String]) -> Result<Vec<image::Image>> {
     eprintln!("==> building berth-controller, berth-hostd and berth");
-    checkout::run(checkout::cargo().args(["build", "--workspace", "--bins"]))
+    std::thread::scope(|scope| {
+        let programs = scope.spawn(build::programs);
+        let images = images.iter().map(|name| image::ensure(name, false)).collect();
+        // A lab is useful without the console, whose page then says how to get it.
+        if let Err(error) = crate::web::ensure() {
+            eprintln!("    the lab has no web console: {error:#}");
+        }
+        programs.join().map_err(|_| anyhow!("the thread that builds the programs panicked"))??;
+        images
+    })
 }
 
 /// Starts a lab that keeps running after this process, and registers the images in it.
 pub(crate) fn up(controllers: u8, hosts: u8, images: &[String]) -> Result<Lab> {
-    let images = images.iter().map(|name| image::ensure(name, false)).collect::<Result<Vec<_>>>()?;
-    build()?;
-    // A lab is useful without the console, whose page then says how to get it.
-    if let Err(error) = crate::web::ensure() {
-        eprintln!("    the lab has no web console: {error:#}");
-    }
+    let images = build_all(images)?;
     let mut options = Options::new(state_dir(), Binaries::in_dir(&binaries()));
     (options.controllers, options.hosts, options.keep_running) = (controllers, hosts, true);
     options.keepers = true;

@@ -9,7 +9,9 @@
 
 mod appliance;
 mod bench;
+mod build;
 mod bundle;
+mod changes;
 mod checkout;
 mod demo;
 mod dependencies;
@@ -31,6 +33,7 @@ mod tools;
 mod units;
 mod verify;
 mod web;
+mod workspace;
 
 use std::process::ExitCode;
 
@@ -52,8 +55,10 @@ enum Command {
     Verify(verify::Args),
     /// Format the code, apply suggestions of clippy, correct spelling, and update generated pages
     Fix,
-    /// Build everything that the tests need, and run them
+    /// Build what the tests need, and run them
     Test(test::Args),
+    /// Give ./x test the next turn and new seeds, in tests/rotation.toml
+    Advance,
     /// Check the rules of ARCHITECTURE.md that the compiler does not enforce
     Tidy,
     /// Build a guest image from Debian packages, or reuse the existing one
@@ -84,7 +89,7 @@ enum Command {
     /// Simulate a large cluster, or run random fault scenarios from seeds; builds the release profile first
     #[command(disable_help_flag = true)]
     Sim(sim::Args),
-    /// Run long tests, for an hour or more
+    /// Run long tests, or list those whose code has changed since they passed
     Soak(soak::Args),
     /// Check that Berth installs, builds and links in a plain Debian chroot without backports
     Portability(portability::Args),
@@ -97,6 +102,7 @@ fn main() -> ExitCode {
         Command::Verify(args) => verify::run(&args),
         Command::Fix => fix::run(),
         Command::Test(args) => test::run(&args),
+        Command::Advance => test::rotation::advance(),
         Command::Tidy => tidy::run(),
         Command::Image(args) => image::run(&args),
         Command::Web => web::ensure().map(|dir| println!("{}", dir.display())),

@@ -26,7 +26,7 @@ pub(crate) struct Args {
     /// Install this package from backports first, then remove backports from apt's sources
     #[arg(long, value_name = "PACKAGE")]
     trap: Option<String>,
-    /// Keep the chroot
+    /// Keep the chroot afterwards, to look into it
     #[arg(long)]
     keep: bool,
 }

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use anyhow::Result;
 
-use crate::{checkout, lab};
+use crate::{build, checkout, lab};
 
 const KEY_VARIABLE: &str = "BERTH_UPDATE_KEY";
 
@@ -19,7 +19,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let programs = match std::env::var_os("BERTH_PROGRAMS") {
         Some(given) => given.into(),
         None => {
-            checkout::run(checkout::cargo().args(["build", "--package", "berth-appliance"]))?;
+            build::program("berth-appliance", "berth-appliance")?;
             lab::binaries()
         }
     };

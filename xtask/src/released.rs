@@ -11,8 +11,7 @@ use serde_json::Value;
 
 use crate::checkout::{self, Locked};
 use crate::dependencies;
-use crate::lab;
-use crate::test;
+use crate::steps::Skipped;
 pub(crate) use differences::Differences;
 
 /// A release that the current programs must be compatible with.
@@ -27,7 +26,7 @@ pub(crate) struct Release {
     pub(crate) need_fixed_controller: &'static [&'static str],
 }
 
-/// Oldest first.
+/// All releases that must stay compatible, oldest first.
 pub(crate) const RELEASES: [Release; 3] = [
     Release {
         version: "0.1",
@@ -79,8 +78,17 @@ pub(crate) const NEWEST: &Release = &RELEASES[RELEASES.len() - 1];
 pub(crate) const PROGRAMS: [&str; 3] = ["berth", "berth-controller", "berth-hostd"];
 /// The test binary of `tests/integration` that is built with the programs.
 pub(crate) const TESTS: &str = "lab";
+/// A test binary that every release has, and that is quickly built.
+const SMALL_TEST: &str = "connections";
 /// File beside the test binary with the changes that were made to its source.
 const CHANGES: &str = "changes.txt";
+
+/// What is built of a release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Parts {
+    Programs,
+    ProgramsAndTests,
+}
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -99,17 +107,15 @@ impl Release {
         Ok(checkout::cache()?.join(self.part_name()).join("built"))
     }
 
-    /// Builds programs and test binary once per machine, and returns their directory. None if the checkout lacks the
-    /// release's commit, like a shallow clone.
-    pub(crate) fn build(&self) -> Result<Option<PathBuf>> {
+    /// Builds these parts once per machine, and returns their directory. Is [`Skipped`] if the checkout lacks the release's
+    /// commit, like a shallow clone.
+    pub(crate) fn build(&self, parts: Parts) -> Result<PathBuf> {
         let part = Locked::open(&self.part_name())?;
         let (kept, differences) = (self.built_dir()?, Differences::of(self)?);
-        if fs::read_to_string(kept.join(CHANGES)).is_ok_and(|changes| changes == differences.changes()) {
-            return Ok(Some(kept));
+        if self.is_built(parts)? {
+            return Ok(kept);
         }
-        if !self.is_in_checkout() {
-            return Ok(None);
-        }
+        self.check_is_in_checkout()?;
         // The source is kept, because tests read files at the path at which they were compiled.
         let source = part.path.join("source");
         for outdated in [&kept, &source].into_iter().filter(|dir| dir.exists()) {
@@ -119,34 +125,35 @@ impl Release {
         differences.apply(&source)?;
         let target = part.unfinished()?;
         share_dependencies(&source, target.path())?;
-        let tests = compile(&source, target.path())?;
+        let tests = compile(&source, target.path(), parts)?;
 
         let new = part.unfinished()?;
         for program in PROGRAMS {
             fs::copy(target.path().join("debug").join(program), new.path().join(program))?;
         }
-        fs::copy(tests, new.path().join(TESTS))?;
+        if parts == Parts::ProgramsAndTests {
+            fs::copy(tests.context("cargo did not report the release's test binary")?, new.path().join(TESTS))?;
+        }
         fs::write(new.path().join(CHANGES), differences.changes())?;
         fs::rename(new.keep(), &kept).with_context(|| format!("cannot rename to {}", kept.display()))?;
-        Ok(Some(kept))
+        Ok(kept)
     }
 
-    /// Like [`Self::build`], but a missing commit is an error.
-    pub(crate) fn require(&self) -> Result<PathBuf> {
-        self.build()?.with_context(|| format!("cannot build release {}", self.version))
+    pub(crate) fn is_built(&self, parts: Parts) -> Result<bool> {
+        let (kept, differences) = (self.built_dir()?, Differences::of(self)?);
+        let is_current = fs::read_to_string(kept.join(CHANGES)).is_ok_and(|changes| changes == differences.changes());
+        Ok(is_current && (parts == Parts::Programs || kept.join(TESTS).exists()))
     }
 
-    fn is_in_checkout(&self) -> bool {
+    pub(crate) fn check_is_in_checkout(&self) -> Result<(), Skipped> {
         let commit = format!("{}^{{commit}}", self.commit);
         let found = checkout::output(checkout::command("git").args(["cat-file", "-e", &commit]));
-        if let Err(reason) = &found {
-            eprintln!(
-                "NOT TESTED with release {}: this checkout does not have its commit; \
-                 in a shallow clone, run `git fetch --unshallow`. {reason:#}",
+        found.map(drop).map_err(|_| {
+            Skipped(format!(
+                "the tests with release {} do not run: this checkout lacks its commit; run `git fetch --unshallow`",
                 self.version
-            );
-        }
-        found.is_ok()
+            ))
+        })
     }
 
     fn extract(&self, to: &Path) -> Result<()> {
@@ -159,28 +166,36 @@ impl Release {
     }
 }
 
-/// Replaces the release's build profiles by the current ones, so that common dependencies need not be built again.
+/// Replaces the release's compiler and build profiles by the current ones, so that common dependencies need not be built again.
 fn share_dependencies(source: &Path, target: &Path) -> Result<()> {
     let profiles = |text: &str| text.find("[profile.").unwrap_or(text.len());
     let manifest = source.join("Cargo.toml");
     let released = fs::read_to_string(&manifest)?;
     let today = fs::read_to_string(checkout::root().join("Cargo.toml"))?;
-    fs::write(&manifest, format!("{}{}", &released[..profiles(&released)], &today[profiles(&today)..]))?;
-    dependencies::copy(&lab::target(), target)
+    // Only with them does the controller of a release obey the variables of tests.
+    let assertions = "[profile.dev.package.berth-controller]\ndebug-assertions = true\n";
+    fs::write(&manifest, format!("{}{assertions}{}", &released[..profiles(&released)], &today[profiles(&today)..]))?;
+    fs::copy(checkout::root().join("rust-toolchain.toml"), source.join("rust-toolchain.toml"))?;
+    dependencies::copy("debug", target)
 }
 
-/// Returns the path of the test binary. With it, the whole workspace and simulated hosts, dependencies get the features
-/// that they have in today's build.
-fn compile(source: &Path, target: &Path) -> Result<String> {
+/// Returns the path of the test binary, if it was built. With the whole workspace, simulated hosts and any test, dependencies get
+/// the features that they have in today's build.
+fn compile(source: &Path, target: &Path, parts: Parts) -> Result<Option<String>> {
+    let test = match parts {
+        Parts::Programs => SMALL_TEST,
+        Parts::ProgramsAndTests => TESTS,
+    };
     let mut cargo = checkout::cargo();
     // Warnings of a newer compiler must not fail the build.
     cargo.env_remove("RUSTC_WORKSPACE_WRAPPER").env_remove("CLIPPY_ARGS");
     cargo.env("CARGO_TARGET_DIR", target).env("CARGO_INCREMENTAL", "0").current_dir(source);
-    cargo.args(["build", "--locked", "--workspace", "--features", checkout::FEATURES, "--test", TESTS]);
-    cargo.args(test::SIMULATIONS.iter().flat_map(|package| ["--exclude", package]));
+    cargo.env("CARGO_PROFILE_DEV_DEBUG", "false");
+    cargo.args(["build", "--locked", "--workspace", "--features", checkout::FEATURES, "--test", test]);
+
     cargo.args(PROGRAMS.iter().flat_map(|program| ["--bin", program]));
     let built = checkout::output(cargo.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit()))?;
-    built.lines().find_map(tests_of).context("cargo did not report the release's test binary")
+    Ok(built.lines().find_map(tests_of))
 }
 
 /// Path of the test binary, if this line of cargo's JSON output reports it.
@@ -192,6 +207,6 @@ fn tests_of(line: &str) -> Option<String> {
 
 pub(crate) fn print(args: &Args) -> Result<()> {
     let release = RELEASES.iter().find(|release| release.version == args.version).expect("clap accepts only these");
-    println!("{}", release.require()?.display());
+    println!("{}", release.build(Parts::Programs)?.display());
     Ok(())
 }

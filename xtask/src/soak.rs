@@ -1,41 +1,45 @@
 //! `./x soak`: runs long tests in phases, and can resume after an interruption.
 //!
 //! A soak takes an hour or more, so each passed phase is recorded with its commit, and `--resume` skips it.
-//! A failed phase prints the command that runs it alone.
+//! A failed phase prints the command that runs it alone. Each run has new seeds.
 
 mod fuzz;
 mod guest_cluster;
 mod installation;
 mod kube;
+mod part;
+mod progress;
+mod record;
 mod release;
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
-use clap::ValueEnum;
-use serde::{Deserialize, Serialize};
+use anyhow::{Result, bail, ensure};
+use clap::ValueEnum as _;
 
-use crate::checkout;
-use crate::image;
-use crate::lab;
 use crate::released::Release;
-use crate::steps::Steps;
+use crate::steps::{Skipped, Steps};
+use crate::test::rotation::Turn;
+use crate::{build, checkout, image, lab};
+use part::Part;
+use progress::Progress;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Group of tests to run
-    part: Part,
+    #[arg(required_unless_present = "stale")]
+    part: Option<Part>,
+    /// List the parts whose code has changed since they last passed, with their minutes
+    #[arg(long, exclusive = true)]
+    stale: bool,
     /// Duration of each time-limited phase, in minutes [default: 10 for a decoder, 30 for faults]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     minutes: Option<u32>,
-    /// First seed
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
+    /// First seed, to repeat a run [default: a new one]
+    #[arg(long)]
+    seed: Option<u64>,
     /// Number of simulated histories, for `sim`
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = HISTORIES, value_parser = clap::value_parser!(u64).range(1..))]
     histories: u64,
     /// Run only phases whose name contains one of these texts, such as `--only agent,raft`
     ///
@@ -47,50 +51,8 @@ pub(crate) struct Args {
     resume: bool,
 }
 
-#[derive(Debug, Clone, Copy, ValueEnum)]
-enum Part {
-    /// Test the replicated log: power cuts, kills, corrupted files, simulated and real faults
-    Raft,
-    /// Simulate clusters with random faults
-    Sim,
-    /// Run the property tests with a hundred times as many cases, from other seeds
-    Properties,
-    /// Fuzz every decoder of untrusted input with libFuzzer
-    Fuzz,
-    /// Start and stop a VM 200 times on real libvirt and QEMU, and check for leaks. Needs root
-    Life,
-    /// Run slow guest tests: Debian with user data, the maximum of devices, device passthrough on an emulated host. Needs root
-    Guests,
-    /// Fill a pool, kill processes at each step of each job, and use LVM, LUNs and NFS on emulated hosts. Needs root
-    Storage,
-    /// Restore the backups of a destroyed cluster and of a lost host, and kill retention. Needs root, and `weed` of SeaweedFS
-    Backups,
-    /// Send 1 GiB between guests on two hosts, and test networks on Debian's kernel, with VLANs and WireGuard. Needs root
-    Network,
-    /// Migrate guests twenty times and a busy one, and kill each process and cut the link at each step of a migration. Needs root
-    Migration,
-    /// Freeze hosts, cut them from controllers and pools, and fence them by emulated BMCs, while a guest writes. Needs root
-    Failover,
-    /// Install with cargo from git, and as Debian packages on emulated servers with systemd, as the manual says. Needs root
-    Install,
-    /// Use every feature that touches libvirt on emulated Debian 12 and 13 with KVM and AppArmor, from the packages. Needs root
-    Server,
-    /// Set up Ceph on three emulated servers as the manual says, and switch off the one with a protected VM. Needs root
-    Ceph,
-    /// Install the system image on emulated machines and update it, with power cuts; install from the offline bundle. Needs root
-    Appliance,
-    /// Store the usage history of 250 VMs for 30 days, and measure memory, disk space and CPU time
-    Usage,
-    /// Upgrade from each release, and run its tests with a mix of its programs and the current ones. Needs root
-    Release,
-    /// Use the Kubernetes API with real clients in Python, Go, JavaScript and Rust, and with the virtctl in $VIRTCTL. Needs root
-    Kube,
-    /// Create, scale, repair and delete a guest cluster with a real Kubernetes. Needs root and micromamba
-    GuestCluster,
-    /// Use a real guest through the web console in Chromium, from the upload of its image to its deletion. Needs root
-    Web,
-}
-
+/// Histories of a full run.
+const HISTORIES: u64 = 100_000;
 /// Histories per phase: enough for every kind of event to occur.
 const HISTORIES_AT_ONCE: u64 = 5000;
 /// For so many histories with all requests, there is one with migrations: 20,000 in a full run.
@@ -127,6 +89,8 @@ enum Program {
     GuestCluster,
     /// The long tests of the web console.
     Browser,
+    /// Nothing, because the machine lacks what the phase needs; the text says what.
+    Unavailable(&'static str),
 }
 
 impl Phase {
@@ -137,13 +101,14 @@ impl Phase {
 
     /// The tests of `tests/integration` that this filter of nextest selects.
     fn integration_tests(name: &str, filter: &str) -> Self {
-        Self::tests(name, format!("package(berth-integration) and {filter}"))
+        Self::tests(name, &["berth-integration"], filter)
     }
 
-    fn tests(name: &str, filter: String) -> Self {
-        let arguments = "nextest run --profile soak --workspace --features berth-hostd/sim \
-                     --exclude berth-sim --exclude berth-raftsim --no-capture -E";
-        Self::new(name, Program::Cargo, arguments).arg(filter)
+    /// The tests of these packages that this filter of nextest selects.
+    fn tests(name: &str, packages: &[&str], filter: &str) -> Self {
+        let selection = build::packages(packages.iter().copied()).join(" ");
+        let arguments = format!("nextest run --profile soak {selection} --tests --no-capture -E");
+        Self::new(name, Program::Cargo, &arguments).arg(filter.to_owned())
     }
 
     /// Adds an argument that may contain spaces.
@@ -170,10 +135,47 @@ impl Phase {
             | Program::WithRelease(_)
             | Program::Client(_)
             | Program::GuestCluster
-            | Program::Browser => checkout::command("./x"),
+            | Program::Browser
+            | Program::Unavailable(_) => checkout::command("./x"),
         };
         command.args(&self.words).envs(self.environment.iter().map(|(key, value)| (*key, value)));
         command
+    }
+
+    fn run(&self, is_resumed: bool, tiny_image: Option<&str>) -> Result<()> {
+        match &self.program {
+            Program::Search(target) => {
+                fuzz::prepare(target)?;
+                checkout::run(&mut self.command())?;
+                fuzz::keep(target)
+            }
+            Program::Mixture(release, todays) => release::run_mixture(release, todays),
+            Program::WithRelease(release) => release::run_todays_tests(release),
+            Program::Client(client) => kube::run(client),
+            Program::Browser => crate::web::test_in_browser(true),
+            Program::WithKubernetes => guest_cluster::run_tests(self),
+            Program::GuestCluster => guest_cluster::run_in_lab(is_resumed),
+            Program::Unavailable(reason) => bail!(Skipped((*reason).to_owned())),
+            Program::Ours(_) | Program::Release(_) | Program::Simulation(_) | Program::Cargo => {
+                checkout::run(self.command().envs(tiny_image.map(|image| ("BERTH_IMAGE_TINY", image))))
+            }
+        }
+    }
+
+    /// What to do after it has failed.
+    fn remedy(&self, part: Part) -> String {
+        let again = format!("./x soak {} --resume --only '{}'", part.name(), self.name);
+        match &self.program {
+            Program::Search(target) => fuzz::replay(target),
+            Program::GuestCluster => format!("go on in its lab: {again}"),
+            Program::Mixture(..)
+            | Program::WithRelease(_)
+            | Program::Client(_)
+            | Program::Browser
+            | Program::WithKubernetes
+            | Program::Unavailable(_) => format!("alone: {again}"),
+            Program::Ours(_) | Program::Release(_) | Program::Simulation(_) | Program::Cargo => self.alone(),
+        }
     }
 
     /// The command line that runs this phase alone.
@@ -185,6 +187,7 @@ impl Phase {
 
 fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result<Vec<Phase>> {
     Ok(match part {
+        Part::Turns => Turn::value_variants().iter().map(|turn| turn_phase(*turn, seed)).collect(),
         Part::Fuzz => {
             let search = |target: String| {
                 let arguments = fuzz::search(&target, minutes.unwrap_or(10), seed);
@@ -193,7 +196,8 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             fuzz::targets()?.into_iter().map(search).collect()
         }
         Part::Sim => {
-            let firsts = (0..histories).step_by(usize::try_from(HISTORIES_AT_ONCE).expect("the constant fits into usize"));
+            let firsts =
+                (0..histories).step_by(usize::try_from(HISTORIES_AT_ONCE).expect("the constant fits into usize"));
             // They are so short that they need no phases.
             let count = histories.div_ceil(HISTORIES_PER_MIGRATION_HISTORY);
             let migrations = Phase::new(
@@ -234,11 +238,9 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
                 .with("PROPTEST_RNG_SEED", seed),
         ],
         Part::Life => vec![
-            Phase::new(
+            Phase::integration_tests(
                 "200 starts and stops",
-                Program::Cargo,
-                "nextest run --profile soak --workspace --features berth-hostd/sim --no-capture \
-                 -E test(=metrics::host_metrics_survive_hung_vm_and_nothing_leaks)",
+                "test(=metrics::host_metrics_survive_hung_vm_and_nothing_leaks)",
             )
             .with("BERTH_CYCLES", 200),
         ],
@@ -254,7 +256,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             Phase::integration_tests("killed converter", "test(each_job_survives_converter)"),
             Phase::integration_tests("failing Ceph", "test(/^storage::ceph::soak::/)"),
             Phase::integration_tests("kills with Ceph", "test(jobs_in_ceph_survive)"),
-            Phase::tests("LVM, LUN and NFS", "binary_id(berth-hostd::storage) and test(/^metal::/)".into()),
+            Phase::tests("LVM, LUN and NFS", &["berth-hostd"], "binary(storage) and test(/^metal::/)"),
             Phase::integration_tests("under systemd", "test(pools_and_imports_work_under_systemd)"),
         ],
         Part::Backups => vec![
@@ -265,7 +267,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
         ],
         Part::Network => vec![
             Phase::integration_tests("1 GiB", "test(guests_on_three_hosts)").with("BERTH_TRANSFER_MIB", 1024),
-            Phase::tests("Debian's kernel", "binary(across_hosts) and test(/^metal::/)".into())
+            Phase::tests("Debian's kernel", &["berth-hostnet"], "binary(across_hosts) and test(/^metal::/)")
                 .arg("--run-ignored=all".into()),
         ],
         Part::Migration => vec![
@@ -308,13 +310,9 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
                 Program::Ours("durability"),
                 &format!("kill ledger --rounds 200 --seed {seed}"),
             ),
-            Phase::new(
-                "10,000 damaged stores",
-                Program::Cargo,
-                "nextest run --profile soak --workspace --no-capture -E test(=store::tests::corruption::corrupted_stores_are_intact_or_rejected)",
-            )
-            .with("BERTH_CORRUPTIONS", 10_000)
-            .with("BERTH_CORRUPTIONS_FROM", seed),
+            Phase::tests("10,000 damaged stores", &["berth-raft"], "test(corrupted_stores_are_intact_or_rejected)")
+                .with("BERTH_CORRUPTIONS", 10_000)
+                .with("BERTH_CORRUPTIONS_FROM", seed),
             Phase::new(
                 "1,000 simulated clusters",
                 Program::Simulation("raftsim"),
@@ -327,6 +325,22 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             ),
         ],
     })
+}
+
+fn turn_phase(turn: Turn, seed: u64) -> Phase {
+    let name = turn.name();
+    // Without the profile's filter, the long tests of the same modules would run too.
+    let filter =
+        format!("({}) and not test(/::soak::/) and not (binary(install) and not test(five_commands))", turn.filter());
+    match turn {
+        Turn::Consensus => {
+            let arguments = "nextest run --profile berth-raftsim --cargo-profile simulation --package berth-raftsim";
+            Phase::new(name, Program::Cargo, arguments).with("BERTH_CLUSTERS_FROM", seed)
+        }
+        Turn::Backend => Phase::tests(&name, &["berth-lab", "berth-libvirt"], &filter),
+        Turn::Faults => Phase::integration_tests(&name, &filter).with("BERTH_FAULTS_SEED", seed),
+        Turn::KillPoints | Turn::Install => Phase::integration_tests(&name, &filter),
+    }
 }
 
 fn failover_phases() -> Vec<Phase> {
@@ -343,135 +357,86 @@ fn failover_phases() -> Vec<Phase> {
     ];
     let in_labs =
         tests.map(|(name, start)| Phase::integration_tests(name, &format!("test(/^failover::soak::{start}/)")));
-    let protocols = Phase::tests("Redfish and IPMI", "package(berth-bmc) and test(/^soak::/)".into());
+    let protocols = Phase::tests("Redfish and IPMI", &["berth-bmc"], "test(/^soak::/)");
     [protocols].into_iter().chain(in_labs).collect()
-}
-
-/// Phases that passed, and the commit on which they did.
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct Passed {
-    commit: String,
-    /// Duration of each passed phase, in seconds.
-    phases: BTreeMap<String, u64>,
-}
-
-impl Passed {
-    fn load(file: &Path, commit: &str) -> Self {
-        let read = fs::read_to_string(file).ok().and_then(|text| serde_json::from_str::<Self>(&text).ok());
-        let fresh = || Self { commit: commit.to_owned(), phases: BTreeMap::new() };
-        read.filter(|passed| passed.commit == commit).unwrap_or_else(fresh)
-    }
-
-    fn save(&self, file: &Path) -> Result<()> {
-        let text = serde_json::to_string_pretty(self).context("cannot encode the record of passed phases")?;
-        fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))
-    }
 }
 
 /// Runs the phases one after the other, also after a failure.
 pub(crate) fn run(args: &Args) -> Result<()> {
-    let dir: PathBuf = checkout::root().join("target/soak");
-    fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
-    let part = args.part.to_possible_value().expect("every part has a name").get_name().to_owned();
-    let file = dir.join(format!("{part}.json"));
-    let commit = checkout::output(checkout::command("git").args(["rev-parse", "HEAD"]))?.trim().to_owned();
-    let mut phases = phases(args.part, args.minutes, args.seed, args.histories)?;
+    let Some(part) = args.part else { return record::print_stale() };
+    let is_shortened = args.minutes.is_some() || args.histories < HISTORIES;
+    let mut progress = Progress::open(part, args.resume, args.seed)?;
+    let mut phases = phases(part, args.minutes, progress.seed(), args.histories)?;
+    let all_names: Vec<String> = phases.iter().map(|phase| phase.name.clone()).collect();
     if !args.only.is_empty() {
-        let names = phases.iter().map(|phase| phase.name.as_str()).collect::<Vec<_>>().join(", ");
         phases.retain(|phase| args.only.iter().any(|word| phase.name.contains(word)));
-        anyhow::ensure!(!phases.is_empty(), "no phase matches --only; phases: {names}");
+        ensure!(!phases.is_empty(), "no phase matches --only; phases: {}", all_names.join(", "));
     }
 
-    if !args.resume {
-        let _ = fs::remove_file(&file); // there is none before the first run
-    }
+    eprintln!("==> soak {}, with --seed {}", part.name(), progress.seed());
     let mut steps = Steps::default();
-    let is_built = steps.run("build", "fix the errors above", || {
-        if matches!(args.part, Part::Raft) {
-            let arguments = ["build", "--profile", "simulation", "--package", "berth-raftsim"];
-            checkout::run(checkout::cargo().args(arguments))?;
-        }
-        let arguments = match args.part {
-            // The same build as for the tests, so that it is shared.
-            Part::Kube | Part::GuestCluster | Part::Web => return kube::build(),
-            Part::Guests
-            | Part::Storage
-            | Part::Backups
-            | Part::Network
-            | Part::Migration
-            | Part::Failover
-            | Part::Install
-            | Part::Server
-            | Part::Ceph
-            | Part::Appliance
-            | Part::Release => {
-                return crate::test::build();
-            }
-            Part::Raft | Part::Life => "build --workspace --features berth-hostd/sim --all-targets",
-            Part::Sim => "build --release --package=berth-sim",
-            Part::Properties => "test --release --workspace --lib --no-run",
-            Part::Usage => "test --release -p berth-usage --test thirty_days --no-run",
-            Part::Fuzz => return fuzz::build(),
-        };
-        checkout::run(checkout::cargo().args(arguments.split(' ')))
-    });
-    let tiny =
-        if matches!(args.part, Part::Life | Part::Kube) { Some(image::ensure("tiny", false)?.to_json()) } else { None };
+    let was_untouched = record::is_untouched(progress.commit())?;
+    let is_built = steps.run("build", "fix the errors above", || build_for(part));
+    let needs_tiny = matches!(part, Part::Life | Part::Kube | Part::Turns);
+    let tiny = if needs_tiny { Some(image::ensure("tiny", false)?.to_json()) } else { None };
     for phase in phases.iter().filter(|_| is_built) {
-        // Read again each time, because another run may have recorded other phases.
-        let mut passed = Passed::load(&file, &commit);
-        if let Some(seconds) = passed.phases.get(&phase.name) {
-            eprintln!("==> {}: skipped, already passed in {seconds} s", phase.name);
+        if let Some(seconds) = progress.seconds_of(&phase.name) {
+            eprintln!("==> {}: has already passed, in {seconds} s", phase.name);
             continue;
         }
         let started = std::time::Instant::now();
-        let remedy = match &phase.program {
-            Program::Search(target) => fuzz::replay(target),
-            Program::GuestCluster => format!("go on in its lab: ./x soak {part} --resume --only '{}'", phase.name),
-            Program::Mixture(..)
-            | Program::WithRelease(_)
-            | Program::Client(_)
-            | Program::Browser
-            | Program::WithKubernetes => format!("alone: ./x soak {part} --only '{}'", phase.name),
-            Program::Ours(_) | Program::Release(_) | Program::Simulation(_) | Program::Cargo => phase.alone(),
-        };
-        if steps.run(&phase.name, &remedy, || match &phase.program {
-            Program::Search(target) => {
-                fuzz::prepare(target)?;
-                checkout::run(&mut phase.command())?;
-                fuzz::keep(target)
-            }
-            Program::Mixture(release, todays) => release::run_mixture(release, todays),
-            Program::WithRelease(release) => release::run_todays_tests(release),
-            Program::Client(client) => kube::run(client),
-            Program::Browser => crate::web::test_in_browser(true),
-            Program::WithKubernetes => guest_cluster::run_tests(phase),
-            Program::GuestCluster => guest_cluster::run_in_lab(args.resume),
-            Program::Ours(_) | Program::Release(_) | Program::Simulation(_) | Program::Cargo => {
-                checkout::run(phase.command().envs(tiny.iter().map(|tiny| ("BERTH_IMAGE_TINY", tiny))))
-            }
-        }) {
-            passed = Passed::load(&file, &commit);
-            passed.phases.insert(phase.name.clone(), started.elapsed().as_secs());
-            passed.save(&file)?;
+        if steps.run(&phase.name, &phase.remedy(part), || phase.run(args.resume, tiny.as_deref())) {
+            let counts = !is_shortened && was_untouched && record::is_untouched(progress.commit())?;
+            progress.add(&phase.name, started.elapsed().as_secs(), counts)?;
         }
     }
-    steps.finish(&format!("soak {part}"))
+    steps.finish(&format!("soak {}", part.name()))?;
+    match progress.whole_pass(&all_names, steps.skipped()) {
+        Some(pass) => record::write(part, pass),
+        None => {
+            println!("this is not recorded as a pass: that needs all phases, at full length, on an unchanged checkout");
+            Ok(())
+        }
+    }
+}
+
+/// Builds the programs of a part. Its phases build their own tests.
+fn build_for(part: Part) -> Result<()> {
+    let cargo = |arguments: &str| checkout::run(checkout::cargo().args(arguments.split(' ')));
+    match part {
+        Part::Kube | Part::GuestCluster | Part::Web if std::env::var_os("BERTH_PROGRAMS").is_some() => Ok(()),
+        // Their servers get packages of the release profile.
+        Part::Server | Part::Ceph => Ok(()),
+        Part::Raft => {
+            cargo("build --profile simulation --package berth-raftsim")?;
+            build::program("berth-durability", "durability")?;
+            build::program("berth-integration", "faults")?;
+            build::programs()
+        }
+        Part::Sim => cargo("build --release --package=berth-sim"),
+        Part::Properties => cargo("test --release --workspace --lib --no-run"),
+        Part::Usage => cargo("test --release -p berth-usage --test thirty_days --no-run"),
+        Part::Fuzz => fuzz::build(),
+        Part::Turns
+        | Part::Life
+        | Part::Guests
+        | Part::Storage
+        | Part::Backups
+        | Part::Network
+        | Part::Migration
+        | Part::Failover
+        | Part::Install
+        | Part::Appliance
+        | Part::Release
+        | Part::Kube
+        | Part::GuestCluster
+        | Part::Web => build::programs(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn passed_phases_are_valid_for_one_commit() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("raft.json");
-        let passed = Passed { commit: "abc".to_owned(), phases: BTreeMap::from([("kills".to_owned(), 7)]) };
-        passed.save(&file).unwrap();
-        assert_eq!(Passed::load(&file, "abc").phases, passed.phases);
-        assert!(Passed::load(&file, "def").phases.is_empty());
-    }
 
     #[test]
     fn history_phases_cover_each_seed_once() {

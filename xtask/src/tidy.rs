@@ -3,14 +3,16 @@
 //! Each rule is a pure function from parsed data to findings, so that tests can run it on invalid examples. This file
 //! reads the checkout and prints the findings; the rules are in the submodules.
 
+mod assertions;
 mod configuration;
 mod dependencies;
 mod documents;
+mod features;
 mod guest_tests;
 mod manifests;
 mod monitoring;
+mod releases;
 mod source;
-mod workspace;
 
 use std::fmt;
 use std::fs;
@@ -19,9 +21,9 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 
 use crate::checkout;
+use crate::workspace::Workspace;
 use monitoring::Monitoring;
 use source::SourceFile;
-use workspace::Workspace;
 
 /// A violation of a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,8 +46,7 @@ impl fmt::Display for Finding {
 /// Checks the whole checkout and prints each finding.
 pub(crate) fn run() -> Result<()> {
     let root = checkout::root();
-    let metadata = checkout::output(checkout::cargo().args(["metadata", "--format-version", "1", "--all-features"]))?;
-    let workspace = Workspace::parse(&metadata)?;
+    let workspace = Workspace::read()?;
     let tree = Tree::read(&root)?;
     let monitoring = Monitoring::read(&root)?;
 
@@ -53,13 +54,17 @@ pub(crate) fn run() -> Result<()> {
     findings.extend(dependencies::workspace_edges(&workspace));
     findings.extend(dependencies::ports(&workspace));
     findings.extend(dependencies::closures(&workspace));
+    findings.extend(features::are_shared()?);
     findings.extend(manifests::membership(&workspace, &tree.manifests));
     findings.extend(manifests::lints(&tree.manifests));
     findings.extend(source::no_unsafe(&tree.sources));
     findings.extend(source::length(&tree.sources));
+    let manifest = fs::read_to_string(root.join("Cargo.toml"))?.parse().context("cannot parse Cargo.toml")?;
+    findings.extend(assertions::are_enabled(&workspace, &manifest, &tree.sources));
     findings.extend(documents::decisions(&tree.decisions));
     findings.extend(documents::error_pages(&tree.sources, &tree.error_pages));
     findings.extend(documents::error_index(&tree.error_index, &tree.error_pages));
+    findings.extend(releases::mentions(&tree.operations));
     let page = fs::read_to_string(root.join(configuration::PAGE)).unwrap_or_default();
     findings.extend(configuration::is_current(&tree.sources, &page));
     let test_config = fs::read_to_string(root.join(guest_tests::FILE))?.parse();
@@ -89,6 +94,8 @@ pub(crate) fn write_pages() -> Result<()> {
 struct Tree {
     manifests: Vec<manifests::Manifest>,
     sources: Vec<SourceFile>,
+    /// The pages for operators.
+    operations: Vec<SourceFile>,
     decisions: Vec<String>,
     error_pages: Vec<String>,
     /// The text of `docs/errors/README.md`.
@@ -99,6 +106,11 @@ impl Tree {
     fn read(root: &Path) -> Result<Self> {
         let mut tree = Self::default();
         tree.visit(root, root)?;
+        for name in names(&root.join(releases::DIRECTORY))? {
+            let path = format!("{}/{name}", releases::DIRECTORY);
+            let text = fs::read_to_string(root.join(&path)).with_context(|| format!("cannot read {path}"))?;
+            tree.operations.push(SourceFile { path, text });
+        }
         tree.decisions = names(&root.join("docs/decisions"))?;
         tree.error_pages = names(&root.join("docs/errors"))?;
         tree.error_index =

@@ -6,11 +6,12 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use crate::checkout;
+use crate::steps::Skipped;
 
 /// Each unit with the maximum exposure that `systemd-analyze security` may report, in tenths: 0 is best, 100 is worst.
 const UNITS: [(&str, u32); 3] = [("berth-controller", 11), ("berth-hostd", 35), ("berth-keeper", 25)];
 
-/// Checks all units. Passes if systemd-analyze is not installed.
+/// Checks all units. Is skipped if systemd-analyze is not installed.
 pub(crate) fn run() -> Result<()> {
     for (unit, max) in UNITS {
         let path = checkout::root().join("packaging/systemd").join(format!("{unit}.service"));
@@ -18,8 +19,7 @@ pub(crate) fn run() -> Result<()> {
         rating.args(["security", "--offline=true", "--no-pager"]).arg(format!("--threshold={max}")).arg(path);
         let output = match rating.output() {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                eprintln!("units: skipped, because systemd-analyze is not installed");
-                return Ok(());
+                bail!(Skipped("systemd-analyze is not installed".to_owned()));
             }
             output => output.context("cannot run systemd-analyze")?,
         };

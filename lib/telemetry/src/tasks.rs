@@ -28,7 +28,8 @@ pub struct ExitOnPanic {
 impl ExitOnPanic {
     pub fn new(name: &'static str) -> Self {
         let guard = Self { name };
-        let must_fail = cfg!(debug_assertions) && std::env::var(FAILING_TASK_VARIABLE).is_ok_and(|task| task == name);
+        let must_fail =
+            crate::IS_DEVELOPMENT_BUILD && std::env::var(FAILING_TASK_VARIABLE).is_ok_and(|task| task == name);
         assert!(!must_fail, "{FAILING_TASK_VARIABLE} names this task");
         guard
     }
@@ -68,12 +69,12 @@ impl Tasks {
         Self { running: JoinSet::new(), stop: stop.clone() }
     }
 
-    /// See [`spawn_until`].
+    /// Starts a task that must neither panic nor end before these are stopped, like [`spawn_until`].
     pub fn spawn_endless(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.running.spawn(run_until(self.stop.clone(), name, Box::pin(task)));
     }
 
-    /// See [`spawn`].
+    /// Starts a task that may end, but must not panic, like [`spawn`].
     pub fn spawn(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.running.spawn(run(name, Box::pin(task)));
     }

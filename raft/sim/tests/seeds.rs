@@ -1,7 +1,7 @@
 //! Runs simulated clusters, and checks that injected bugs are found.
 //!
-//! `BERTH_CLUSTERS_FROM` is the first seed; `./x test` derives it from the commit. `./x soak raft` runs a thousand
-//! seeds.
+//! `BERTH_CLUSTERS_FROM` is the first seed; `./x test` takes it from `tests/rotation.toml`. `./x soak raft` runs a
+//! thousand new seeds.
 
 use std::process::{Command, Output};
 

@@ -37,11 +37,7 @@ pub fn program_dir() -> PathBuf {
 /// If it was not built.
 pub fn program_path(name: &str) -> PathBuf {
     let path = program_dir().join(name);
-    assert!(
-        path.is_file(),
-        "{} is missing: build it with `cargo build --workspace --bins`, or run the tests with `./x test`",
-        path.display()
-    );
+    assert!(path.is_file(), "{} is missing: run the test with `./x test -- NAME`, which builds it", path.display());
     path
 }
 

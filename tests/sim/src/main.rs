@@ -9,6 +9,7 @@ use berth_sim::{InjectedBug, Scope, Variant, fleet, guest_cluster, outage};
 use clap::{Parser, Subcommand};
 
 /// The same allocator as in the controller; histories take 14 % less time with it.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

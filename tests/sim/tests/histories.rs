@@ -1,7 +1,7 @@
 //! Runs simulated histories, and tests that they find injected bugs.
 //!
-//! `BERTH_HISTORIES_FROM` is the first seed of the new histories. `./x test` derives it from the commit, so that each push tests
-//! other ones. `./x soak sim` runs many thousands.
+//! `BERTH_HISTORIES_FROM` is the first seed of the new histories. `./x test` takes it from `tests/rotation.toml`.
+//! `./x soak sim` runs many thousands of new ones.
 
 #![expect(clippy::print_stdout, reason = "the counts of events are a result of the run")]
 
@@ -11,6 +11,7 @@ use berth_sim::{InjectedBug, Scope, Variant, fleet};
 use clap::ValueEnum as _;
 
 /// The same allocator as in the controller; histories take 14 % less time with it.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -14,10 +14,7 @@ use crate::{checkout, lab};
 const RELEASE: &str = "trixie";
 
 pub(super) fn phases() -> Vec<Phase> {
-    let tests = Phase::tests(
-        "nodes as processes",
-        "package(berth-controller) and test(/^guest_cluster::tests::soak::/)".into(),
-    );
+    let tests = Phase::tests("nodes as processes", &["berth-controller"], "test(/^guest_cluster::tests::soak::/)");
     vec![Phase { program: Program::WithKubernetes, ..tests }, Phase::new("nodes in VMs", Program::GuestCluster, "")]
 }
 

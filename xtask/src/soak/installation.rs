@@ -34,6 +34,7 @@ pub(super) fn server_phases() -> Vec<Phase> {
     let package = format!("package --uncompressed --out {PACKAGES}");
     vec![
         Phase::new("packages", Program::Ours("xtask"), &package),
+        tests("tutorial", "tutorial_leads_to"),
         tests("Debian 13", "every_feature_works_on_server_13"),
         tests("a pool in Ceph", "pool_in_ceph_works_under_systemd"),
         tests("Debian 12", "every_feature_works_on_server_12"),

@@ -21,9 +21,12 @@ const PACKAGES: [&str; 4] = ["dropbear-bin", "fence-agents-kubevirt", "golang-1.
 const LAB_TESTS: &str = "binary(lab) and test(/^kube::/)";
 
 pub(super) fn phases() -> Vec<Phase> {
-    // No registry has virtctl.
-    let virtctl = env::var_os("VIRTCTL").map(|_| "virtctl");
-    let flows = CLIENTS.into_iter().chain(virtctl).map(|client| Phase::new(client, Program::Client(client), ""));
+    let virtctl = match env::var_os("VIRTCTL") {
+        Some(_) => Program::Client("virtctl"),
+        None => Program::Unavailable("no registry has virtctl; set VIRTCTL to its path"),
+    };
+    let flows = CLIENTS.into_iter().map(|client| Phase::new(client, Program::Client(client), ""));
+    let flows = flows.chain([Phase::new("virtctl", virtctl, "")]);
     let tests = Phase::integration_tests("lab tests", LAB_TESTS);
     let kubectls = env::var_os("KUBECTLS").unwrap_or_default();
     let others = env::split_paths(&kubectls).filter(|path| path.is_absolute()).map(|path| {
@@ -31,11 +34,6 @@ pub(super) fn phases() -> Vec<Phase> {
         Phase::integration_tests(&path, LAB_TESTS).with("BERTH_KUBECTL", &path)
     });
     flows.chain([tests.arg("--run-ignored=all".to_owned())]).chain(others).collect()
-}
-
-/// Builds the programs, unless `BERTH_PROGRAMS` names a directory that has them.
-pub(super) fn build() -> Result<()> {
-    if env::var_os("BERTH_PROGRAMS").is_some() { Ok(()) } else { crate::test::build() }
 }
 
 /// Runs the flow of one client in a new lab.

@@ -14,7 +14,7 @@ use crate::image;
 use crate::kubectl;
 use crate::lab;
 use crate::provider;
-use crate::released::{self, Differences, RELEASES, Release};
+use crate::released::{self, Differences, Parts, RELEASES, Release};
 
 /// The current programs in each mix; the others are the release's. Each program meets each of its peers in both versions.
 const MIXTURES: [(&str, &[&str]); 3] = [
@@ -39,14 +39,14 @@ pub(super) fn phases() -> Vec<Phase> {
 pub(super) fn run_todays_tests(release: &Release) -> Result<()> {
     let filter = "test(/^(upgrade::|situations::release_)/)";
     let mut tests = Phase::integration_tests(release.version, filter).command();
-    tests.env("BERTH_RELEASED", release.require()?).env("BERTH_RELEASED_VERSION", release.version);
+    tests.env("BERTH_RELEASED", release.build(Parts::ProgramsAndTests)?).env("BERTH_RELEASED_VERSION", release.version);
     tests.env("BERTH_IMAGE_TINY", image::ensure("tiny", false)?.to_json());
     checkout::run(tests.arg("--run-ignored=all"))
 }
 
 /// Runs the release's tests with these current programs.
 pub(super) fn run_mixture(release: &Release, todays: &[&str]) -> Result<()> {
-    let (kept, current_dir, dir) = (release.require()?, lab::binaries(), tempfile::tempdir()?);
+    let (kept, current_dir, dir) = (release.build(Parts::ProgramsAndTests)?, lab::binaries(), tempfile::tempdir()?);
     let put = |from: &Path, name: &str| {
         fs::copy(from.join(name), dir.path().join(name)).with_context(|| format!("cannot copy {name}"))
     };

@@ -1,92 +1,81 @@
-//! Simulations and doc tests. They only compute, so they get the CPU time in which other tests wait for timers and guests.
+//! Simulations, documentation and the build of the last release. They only compute, so they get the CPU time in which other tests
+//! wait for timers and guests.
 
 use std::process::{Command, Output};
-use std::sync::mpsc::{self, Sender};
 use std::thread::{self, JoinHandle};
 
 use anyhow::{Result, anyhow, ensure};
 
 use super::report::Reports;
+use super::rotation::Rotation;
+use crate::build::{self, SIMULATIONS};
 use crate::checkout;
 use crate::steps::Steps;
 
-struct Finished {
+pub(super) struct Job {
     name: String,
     remedy: &'static str,
-    output: std::io::Result<Output>,
+    command: Command,
 }
 
+impl Job {
+    pub(super) fn simulation(package: &str, rotation: Rotation) -> Self {
+        let mut command = checkout::cargo();
+        // Each has a profile of nextest with its name, and so a report of its own.
+        command.args(["nextest", "run", "--profile", package, "--tests"]).envs(rotation.variables());
+        if package == "berth-sim" {
+            command.args(["--cargo-profile", "simulation", "--no-default-features", "--package", package]);
+        } else {
+            // Optimising the log and its dependencies would take longer than these tests do without it.
+            command.args(build::packages([package]));
+        }
+        Self { name: package.to_owned(), remedy: "each failure above shows the command that replays it", command }
+    }
+
+    pub(super) fn last_release() -> Self {
+        let mut command = checkout::command("./x");
+        command.arg("released");
+        Self { name: "build of the last release".to_owned(), remedy: "run this step alone with ./x released", command }
+    }
+
+    pub(super) fn doc_tests<'a>(packages: impl IntoIterator<Item = &'a str>) -> Self {
+        let mut command = checkout::cargo();
+        command.args(["test", "--doc", "--quiet", "--no-fail-fast"]).args(build::packages(packages));
+        Self { name: "doc tests".to_owned(), remedy: "fix the examples above", command }
+    }
+
+    pub(super) fn rustdoc<'a>(packages: impl IntoIterator<Item = &'a str>) -> Self {
+        let mut command = Self::doc_tests(packages).command;
+        command.env("RUSTDOC", checkout::root().join("xtask/src/test/rustdoc.sh"));
+        Self { name: "rustdoc".to_owned(), remedy: "fix the links and code blocks named above", command }
+    }
+}
+
+/// Runs jobs at the same time. One alone would leave a CPU idle when the other tests have ended.
+#[derive(Default)]
 pub(super) struct Background {
-    thread: JoinHandle<(Vec<Finished>, Reports)>,
-    simulations: Sender<Vec<&'static str>>,
+    running: Vec<(String, &'static str, JoinHandle<std::io::Result<Output>>)>,
 }
 
 impl Background {
-    /// Starts the doc tests.
-    pub(super) fn start() -> Self {
-        let (simulations, requested) = mpsc::channel::<Vec<&'static str>>();
-        let thread = thread::spawn(move || {
-            let (mut finished, mut reports) = (Vec::new(), Reports::default());
-            let mut run = |name: String, remedy, command: &Command| {
-                finished.push(Finished { name, remedy, output: with_lowest_priority(command).output() });
-                reports.collect("simulations");
-            };
-            // The same packages as in the builds of the tests: otherwise dependencies would get other features and be built again.
-            run("doc tests".to_owned(), "fix the examples above", super::in_workspace(&mut doc_tests()));
-            let Ok(packages) = requested.recv() else { return (finished, reports) };
-            for package in packages {
-                run(package.to_owned(), "each failure above shows the command that replays it", &simulation(package));
-            }
-            // The other simulation is only a program, and has no doc tests.
-            let selection = ["--profile", "simulation", "--package", "berth-sim"];
-            run("doc tests of berth-sim".to_owned(), "fix the examples above", doc_tests().args(selection));
-            (finished, reports)
-        });
-        Self { thread, simulations }
+    pub(super) fn start(&mut self, job: Job) {
+        let Job { name, remedy, command } = job;
+        self.running.push((name, remedy, thread::spawn(move || with_lowest_priority(&command).output())));
     }
 
-    /// Lets the tests of these crates follow the doc tests.
-    pub(super) fn add_simulations(&self, packages: Vec<&'static str>) {
-        // If the thread has panicked, `finish` reports it.
-        let _ = self.simulations.send(packages);
-    }
-
-    /// Waits for the end, and shows each command as a step. Returns whether all passed.
+    /// Waits for the end of each job, and shows it as a step. Returns whether all passed.
     pub(super) fn finish(self, steps: &mut Steps, reports: &mut Reports) -> bool {
-        drop(self.simulations);
-        let mut all = Vec::new();
-        let mut have_passed = steps.run("rest of the simulations and doc tests", "see the panic above", || {
-            let (finished, their_reports) = self.thread.join().map_err(|_| anyhow!("their thread panicked"))?;
-            all = finished;
-            reports.append(their_reports);
-            Ok(())
-        });
-        for Finished { name, remedy, output } in all {
-            have_passed &= steps.run(&name, remedy, || print_output(&output?));
+        let mut have_passed = true;
+        for (name, remedy, thread) in self.running {
+            have_passed &= steps.run(&format!("{name}, in the background"), remedy, || {
+                print_output(&thread.join().map_err(|_| anyhow!("its thread panicked"))??)
+            });
+        }
+        for profile in SIMULATIONS {
+            reports.collect(profile);
         }
         have_passed
     }
-}
-
-/// Runs a simulation with seeds derived from the commit, so that each push tests other cases.
-fn simulation(package: &str) -> Command {
-    let commit = checkout::output(checkout::command("git").args(["rev-parse", "--short=8", "HEAD"]));
-    let seed = commit.ok().and_then(|commit| u32::from_str_radix(commit.trim(), 16).ok()).unwrap_or(1).to_string();
-    let mut nextest = checkout::cargo();
-    nextest.args(["nextest", "run", "--profile", "simulations", "--cargo-profile", "simulation"]);
-    nextest.args(["--package", package]);
-    for variable in ["BERTH_HISTORIES_FROM", "BERTH_CLUSTERS_FROM"] {
-        if std::env::var_os(variable).is_none() {
-            nextest.env(variable, &seed);
-        }
-    }
-    nextest
-}
-
-fn doc_tests() -> Command {
-    let mut cargo = checkout::cargo();
-    cargo.args(["test", "--doc", "--quiet", "--no-fail-fast"]);
-    cargo
 }
 
 fn with_lowest_priority(command: &Command) -> Command {

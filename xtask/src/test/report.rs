@@ -22,10 +22,6 @@ impl Reports {
         let _ = std::fs::remove_file(file);
     }
 
-    pub(super) fn append(&mut self, other: Self) {
-        self.texts.extend(other.texts);
-    }
-
     fn documents(&self) -> impl Iterator<Item = Document<'_>> {
         self.texts.iter().filter_map(|text| Document::parse(text).ok())
     }
@@ -103,7 +99,7 @@ const BUDGETS: [(&str, u64); 7] = [
     ("berth-integration::lab", 900),
     ("berth-integration::faults", 150),
     ("berth-sim::histories", 180),
-    ("berth-raftsim::seeds", 120),
+    ("berth-raftsim::seeds", 360),
     ("berth-raft::consensus", 120),
     ("berth-planner", 90),
 ];

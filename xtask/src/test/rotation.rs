@@ -1,13 +1,23 @@
-//! The suites that take turns: each push runs one of them.
+//! The seeds of `./x test`, and the suites that take turns: each run has one of them.
 //!
-//! The commit decides whose turn it is, so a developer's run and CI's run the same tests.
+//! A file in the tree decides both. So a commit has the same verdict as the one before, unless it changes the code.
 
+use std::fs;
+
+use anyhow::{Context, Result};
 use clap::ValueEnum;
+use serde::Deserialize;
 
 use crate::checkout;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum Turn {
+const FILE: &str = "tests/rotation.toml";
+
+/// A run uses fewer consecutive seeds than this, so the next one repeats none.
+const SEEDS_PER_RUN: u64 = 10_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Turn {
     /// A real cluster under faults and load
     Faults,
     /// A daemon that is killed at each step
@@ -21,22 +31,17 @@ pub(super) enum Turn {
 }
 
 impl Turn {
-    /// Consecutive commits have different turns.
-    pub(super) fn of_this_commit() -> Self {
-        let count = checkout::output(checkout::command("git").args(["rev-list", "--count", "HEAD"]));
-        Self::of_commit_number(count.ok().and_then(|count| count.trim().parse().ok()).unwrap_or_default())
-    }
-
-    fn of_commit_number(number: usize) -> Self {
-        Self::value_variants()[number % Self::value_variants().len()]
-    }
-
-    pub(super) fn name(self) -> String {
+    pub(crate) fn name(self) -> String {
         self.to_possible_value().expect("every turn has a name").get_name().to_owned()
     }
 
+    fn next(self) -> Self {
+        let mut later = Self::value_variants().iter().cycle().skip_while(|turn| **turn != self).skip(1);
+        *later.next().expect("the turns repeat for ever")
+    }
+
     /// Its tests, as a filter of nextest.
-    fn filter(self) -> &'static str {
+    pub(crate) fn filter(self) -> &'static str {
         match self {
             Self::Faults => {
                 "binary_id(berth-integration::faults) or test(killed_leader_is_replaced_within_three_seconds)"
@@ -47,6 +52,79 @@ impl Turn {
             Self::Install => "binary_id(berth-integration::install)",
         }
     }
+
+    /// The code that it is there to test, and its own, by the start of their paths.
+    pub(super) fn subjects(self) -> &'static [&'static str] {
+        match self {
+            Self::Faults => &["raft/src/", "tests/integration/src/faults/", "tests/integration/tests/faults/"],
+            Self::KillPoints => &[
+                "hostd/src/",
+                "hostd/core/src/",
+                "tests/integration/tests/lab/crash_points",
+                "tests/integration/tests/lab/migration/faults",
+                "tests/integration/tests/lab/storage/crashes",
+            ],
+            Self::Backend => &["hostd/libvirt/", "tests/lab/"],
+            Self::Consensus => &["raft/"],
+            Self::Install => &[
+                "docs/operations/install.md",
+                "packaging/",
+                "tests/integration/tests/install.rs",
+                "tests/integration/tests/server/",
+            ],
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Rotation {
+    pub(super) turn: Turn,
+    seed: u64,
+    property_seed: u64,
+}
+
+impl Rotation {
+    pub(super) fn read() -> Result<Self> {
+        let text = fs::read_to_string(checkout::root().join(FILE)).with_context(|| format!("cannot read {FILE}"))?;
+        toml::from_str(&text).with_context(|| format!("{FILE} is invalid"))
+    }
+
+    /// The environment variables with the seeds, except those that the developer has set.
+    pub(super) fn variables(self) -> Vec<(&'static str, String)> {
+        let all = [
+            ("BERTH_CLUSTERS_FROM", self.seed),
+            ("BERTH_FAULTS_SEED", self.seed),
+            ("BERTH_HISTORIES_FROM", self.seed),
+            ("PROPTEST_RNG_SEED", self.property_seed),
+        ];
+        let unset = all.into_iter().filter(|(name, _)| std::env::var_os(name).is_none());
+        unset.map(|(name, seed)| (name, seed.to_string())).collect()
+    }
+
+    fn next(self) -> Self {
+        Self { turn: self.turn.next(), seed: self.seed + SEEDS_PER_RUN, property_seed: self.property_seed + 1 }
+    }
+
+    fn to_text(self) -> String {
+        format!(
+            "# What `./x test` runs, the same on every commit until `./x advance` changes this file.\n\n\
+             # The one of the suites that take turns.\nturn = \"{}\"\n\
+             # The first seed of the simulations, and the seed of the test with real faults.\nseed = {}\n\
+             # The seed of the property tests.\nproperty_seed = {}\n",
+            self.turn.name(),
+            self.seed,
+            self.property_seed
+        )
+    }
+}
+
+/// `./x advance`: writes the next turn and the next seeds.
+pub(crate) fn advance() -> Result<()> {
+    let next = Rotation::read()?.next();
+    fs::write(checkout::root().join(FILE), next.to_text()).with_context(|| format!("cannot write {FILE}"))?;
+    println!("it is now the turn of {}, with new seeds; run ./x test, and commit {FILE} alone", next.turn.name());
+    Ok(())
 }
 
 /// Narrows a filter of nextest: of the suites in rotation, only those of these turns remain.
@@ -60,10 +138,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn consecutive_commits_run_every_turn() {
-        let all = Turn::value_variants();
-        let turns: Vec<_> = (100..100 + all.len()).map(Turn::of_commit_number).collect();
-        assert!(all.iter().all(|turn| turns.contains(turn)), "{turns:?}");
+    fn advancing_gives_every_turn_and_new_seeds() {
+        let mut rotation = Rotation::read().unwrap();
+        let mut turns = Vec::new();
+        for _ in Turn::value_variants() {
+            let next: Rotation = toml::from_str(&rotation.next().to_text()).unwrap();
+            assert!(next.seed > rotation.seed && next.property_seed > rotation.property_seed, "{next:?}");
+            turns.push(next.turn);
+            rotation = next;
+        }
+        assert!(Turn::value_variants().iter().all(|turn| turns.contains(turn)), "{turns:?}");
     }
 
     #[test]

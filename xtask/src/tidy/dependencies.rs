@@ -4,7 +4,7 @@
 //! crate or dependency is a decision that is visible in the diff of this file.
 
 use super::Finding;
-use super::workspace::{Kind, Workspace};
+use crate::workspace::{Kind, Workspace};
 
 /// Each crate of the workspace, and the other ones that it may have as normal or build dependencies.
 const ARROWS: &[(&str, &[&str])] = &[
@@ -157,6 +157,25 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("berth-integration", &["berth-lab", "berth-linearizability", "berth-pki", "berth-proto", "berth-rng"]),
     ("xtask", &["berth-lab"]),
+    (
+        "berth-features",
+        &[
+            "berth-bmc",
+            "berth-cli",
+            "berth-control",
+            "berth-controller",
+            "berth-diskformat",
+            "berth-hostd",
+            "berth-hostnet",
+            "berth-http",
+            "berth-kube",
+            "berth-lab",
+            "berth-model",
+            "berth-planner",
+            "berth-raft",
+            "berth-state",
+        ],
+    ),
 ];
 
 /// Crates whose tests may use every crate of the workspace, because they test the whole system.
@@ -264,7 +283,7 @@ pub(super) fn closures(workspace: &Workspace) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tidy::workspace::{Edge, Member};
+    use crate::workspace::{Edge, Member};
 
     /// Name, direct dependencies, names of all direct and indirect dependencies.
     type Example<'a> = (&'a str, &'a [(&'a str, Kind)], &'a [&'a str]);
@@ -275,7 +294,7 @@ mod tests {
             .map(|(name, edges, closure)| {
                 let edges = edges.iter().map(|(to, kind)| Edge { name: (*to).to_owned(), kind: *kind }).collect();
                 let closure = closure.iter().map(|below| (*below).to_owned()).collect();
-                ((*name).to_owned(), Member { folder: (*name).to_owned(), edges, closure })
+                ((*name).to_owned(), Member { folder: (*name).to_owned(), edges, closure, ..Member::default() })
             })
             .collect();
         Workspace { members }

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 
 use super::Finding;
-use super::workspace::Workspace;
+use crate::workspace::Workspace;
 
 /// The parts of a `Cargo.toml` that the rules need.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub(super) fn lints(manifests: &[Manifest]) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tidy::workspace::Member;
+    use crate::workspace::Member;
 
     #[test]
     fn missing_workspace_lints_are_found() {

@@ -95,9 +95,7 @@ fn reserve_is_kept() {
 
 #[test]
 fn full_disk_fails_and_a_retry_succeeds() {
-    if unshare(CloneFlags::CLONE_NEWNS).is_err() {
-        return println!("skipped: mounting needs root");
-    }
+    unshare(CloneFlags::CLONE_NEWNS).expect("this test mounts a file system, so it runs as root");
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
     let (host, file) = (Host::new(), compress(Compression::Zstd, &disk()));
     let server = Server::start(move |request, stream| serve(request, stream, &file, usize::MAX));

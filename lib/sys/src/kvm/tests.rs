@@ -33,11 +33,7 @@ fn missing_device_fails_at_open() {
     assert!(detail.contains("/dev/kvm-is-not-here"), "{detail}");
 }
 
-/// `None` on a machine without KVM; another test covers that case.
-fn device() -> Option<&'static str> {
-    let path = "/dev/kvm";
-    std::path::Path::new(path).exists().then_some(path)
-}
+const DEVICE: &str = "/dev/kvm";
 
 #[test]
 fn local_preflight_ends_within_deadline() {
@@ -45,7 +41,8 @@ fn local_preflight_ends_within_deadline() {
     let found = preflight(PREFLIGHT_TIMEOUT);
     assert!(begin.elapsed() < PREFLIGHT_TIMEOUT + ABANDON_TIMEOUT, "took {:?}", begin.elapsed());
     let tried = [PreflightStep::Open, PreflightStep::CreateVm, PreflightStep::RealMode];
-    assert_eq!(found.passed.starts_with(&tried), device().is_some(), "{found:?}");
+    let is_usable = std::fs::File::options().read(true).write(true).open(DEVICE).is_ok();
+    assert_eq!(found.passed.starts_with(&tried), is_usable, "{found:?}");
     assert_eq!(found.passed, PreflightStep::ALL[..found.passed.len()]);
     assert_eq!(found.failure.is_none(), found.passed == PreflightStep::ALL);
     if let Some((step, _)) = &found.failure {
@@ -53,28 +50,31 @@ fn local_preflight_ends_within_deadline() {
     }
 }
 
-#[test]
-fn endless_guest_is_interrupted_at_deadline() {
-    let Some(device) = device() else { return };
-    // mov al, 1; out 0xe9, al; jmp $
-    let begin = Instant::now();
-    let found = run(device, &[0xb0, 0x01, 0xe6, 0xe9, 0xeb, 0xfe], Duration::from_millis(300));
-    assert!(begin.elapsed() < Duration::from_secs(2), "took {:?}", begin.elapsed());
-    assert_eq!(found.passed, PreflightStep::ALL[..3]);
-    let (step, detail) = found.failure.unwrap();
-    assert_eq!(step, PreflightStep::ProtectedMode);
-    assert!(detail.contains("deadline") && detail.contains("0x1004"), "{detail}");
-}
+/// On a machine without KVM, `./x test` reports these as skipped.
+mod with_device {
+    use super::*;
 
-#[test]
-fn wrong_result_or_step_order_is_a_failure() {
-    let Some(device) = device() else { return };
-    // hlt
-    let halted = run(device, &[0xf4], PREFLIGHT_TIMEOUT);
-    assert_eq!(halted.failure.as_ref().unwrap().0, PreflightStep::RealMode, "{halted:?}");
-    // mov al, 5; out 0xe9, al; hlt
-    let skipping = run(device, &[0xb0, 0x05, 0xe6, 0xe9, 0xf4], PREFLIGHT_TIMEOUT);
-    assert_eq!(skipping.failure.as_ref().unwrap().0, PreflightStep::RealMode, "{skipping:?}");
+    #[test]
+    fn endless_guest_is_interrupted_at_deadline() {
+        // mov al, 1; out 0xe9, al; jmp $
+        let begin = Instant::now();
+        let found = run(DEVICE, &[0xb0, 0x01, 0xe6, 0xe9, 0xeb, 0xfe], Duration::from_millis(300));
+        assert!(begin.elapsed() < Duration::from_secs(2), "took {:?}", begin.elapsed());
+        assert_eq!(found.passed, PreflightStep::ALL[..3]);
+        let (step, detail) = found.failure.unwrap();
+        assert_eq!(step, PreflightStep::ProtectedMode);
+        assert!(detail.contains("deadline") && detail.contains("0x1004"), "{detail}");
+    }
+
+    #[test]
+    fn wrong_result_or_step_order_is_a_failure() {
+        // hlt
+        let halted = run(DEVICE, &[0xf4], PREFLIGHT_TIMEOUT);
+        assert_eq!(halted.failure.as_ref().unwrap().0, PreflightStep::RealMode, "{halted:?}");
+        // mov al, 5; out 0xe9, al; hlt
+        let skipping = run(DEVICE, &[0xb0, 0x05, 0xe6, 0xe9, 0xf4], PREFLIGHT_TIMEOUT);
+        assert_eq!(skipping.failure.as_ref().unwrap().0, PreflightStep::RealMode, "{skipping:?}");
+    }
 }
 
 /// Proves that the program itself is correct, on any processor. A failing KVM cannot show that.

@@ -307,8 +307,9 @@ fn test_corruption(scratch: &Path, victim: &Path, seed: u64, contents: &[Content
 
 /// Not a real test: the child process of the test below, which opens the corrupted stores.
 #[test]
+#[ignore = "the child process of another test"]
 fn corruption_child_process() {
-    let Ok(job) = std::env::var("BERTH_CORRUPTION_JOB") else { return };
+    let job = std::env::var("BERTH_CORRUPTION_JOB").expect("the parent test sets it");
     let (scratch, range) = job.rsplit_once('@').unwrap();
     let (first, end) = range.split_once('-').unwrap();
     let scratch = Path::new(scratch);
@@ -336,7 +337,7 @@ fn run(scratch: &Path, mut next: u64, end: u64) -> Vec<(u64, String)> {
             .arg("-c")
             .arg(format!("ulimit -v {CHILD_MEMORY_KIB}; exec \"$0\" \"$@\""))
             .arg(program)
-            .args(["--exact", "store::tests::corruption::corruption_child_process", "--nocapture"])
+            .args(["--exact", "store::tests::corruption::corruption_child_process", "--ignored", "--nocapture"])
             .env("BERTH_CORRUPTION_JOB", format!("{}@{next}-{upto}", scratch.display()))
             .stdout(Stdio::piped())
             .stderr(Stdio::null())

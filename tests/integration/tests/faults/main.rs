@@ -16,7 +16,7 @@ fn env_number(name: &str) -> Option<u64> {
 
 fn plan(seconds: u64) -> Plan {
     let seed = env_number("BERTH_FAULTS_SEED").unwrap_or_else(faults::fresh_seed);
-    println!("repeat with: BERTH_FAULTS_SEED={seed} ./x test -- --test faults");
+    println!("repeat with: BERTH_FAULTS_SEED={seed} ./x test -- cluster_stays_linearizable");
     Plan::new(seed, Duration::from_secs(env_number("BERTH_FAULTS_SECONDS").unwrap_or(seconds)))
 }
 

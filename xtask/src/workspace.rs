@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result};
 use serde::Deserialize;
 
+use crate::checkout;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Normal,
     /// For the build script.
     Build,
@@ -16,26 +18,59 @@ pub(super) enum Kind {
 
 /// A direct dependency of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Edge {
+pub(crate) struct Edge {
     /// Name of the package.
-    pub(super) name: String,
-    pub(super) kind: Kind,
+    pub(crate) name: String,
+    pub(crate) kind: Kind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TargetKind {
+    Library,
+    Program,
+    /// A test program of its own, in the directory `tests`.
+    Test,
+}
+
+/// A target of a member that can have tests.
+#[derive(Debug, Clone)]
+pub(crate) struct Target {
+    pub(crate) kind: TargetKind,
+    pub(crate) name: String,
 }
 
 /// A member of the workspace.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Member {
+pub(crate) struct Member {
     /// Directory relative to the checkout, `""` for the root.
-    pub(super) folder: String,
-    pub(super) edges: Vec<Edge>,
+    pub(crate) folder: String,
+    pub(crate) edges: Vec<Edge>,
     /// Names of all packages that it needs directly or indirectly, without those only for tests and without itself.
-    pub(super) closure: BTreeSet<String>,
+    pub(crate) closure: BTreeSet<String>,
+    pub(crate) has_library: bool,
+    pub(crate) tested_targets: Vec<Target>,
+}
+
+impl Member {
+    /// The targets with tests of which a file, by its path in the member, may be a part.
+    pub(crate) fn tested_targets_with(&self, path: &str) -> Vec<&Target> {
+        let Some(below_tests) = path.strip_prefix("tests/") else {
+            return self.tested_targets.iter().filter(|target| target.kind != TargetKind::Test).collect();
+        };
+        let name = below_tests.split(['/', '.']).next().unwrap_or_default();
+        let tests = self.tested_targets.iter().filter(|target| target.kind == TargetKind::Test);
+        match tests.clone().find(|target| target.name == name) {
+            Some(target) => vec![target],
+            // A module that several of them share.
+            None => tests.collect(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Workspace {
+pub(crate) struct Workspace {
     /// Members by package name.
-    pub(super) members: BTreeMap<String, Member>,
+    pub(crate) members: BTreeMap<String, Member>,
 }
 
 #[derive(Deserialize)]
@@ -52,6 +87,15 @@ struct Package {
     name: String,
     manifest_path: String,
     dependencies: Vec<Dependency>,
+    #[serde(default)]
+    targets: Vec<PackageTarget>,
+}
+
+#[derive(Deserialize)]
+struct PackageTarget {
+    name: String,
+    kind: Vec<String>,
+    test: bool,
 }
 
 #[derive(Deserialize)]
@@ -83,11 +127,24 @@ struct DependencyKind {
 }
 
 impl Workspace {
+    pub(crate) fn read() -> Result<Self> {
+        Self::parse(&checkout::output(checkout::cargo().args(["metadata", "--format-version", "1", "--all-features"]))?)
+    }
+
+    /// The member that contains a file, and the file's path in it. The innermost counts, because members are nested.
+    pub(crate) fn owner_of<'a>(&self, file: &'a str) -> Option<(&str, &'a str)> {
+        let owners = self
+            .members
+            .iter()
+            .filter_map(|(name, member)| Some((name.as_str(), file.strip_prefix(&member.folder)?.strip_prefix('/')?)));
+        owners.min_by_key(|(_, path)| path.len())
+    }
+
     /// Parses the output of `cargo metadata --format-version 1`.
     ///
     /// # Errors
     /// When the text has another format.
-    pub(super) fn parse(metadata: &str) -> Result<Self> {
+    fn parse(metadata: &str) -> Result<Self> {
         let metadata: Metadata = serde_json::from_str(metadata).context("cannot parse the output of cargo metadata")?;
         let names: BTreeMap<&str, &str> =
             metadata.packages.iter().map(|package| (package.id.as_str(), package.name.as_str())).collect();
@@ -121,10 +178,26 @@ impl Workspace {
                     .into_iter()
                     .filter_map(|id| names.get(id).map(|name| (*name).to_owned()))
                     .collect();
-                (package.name.clone(), Member { folder, edges, closure })
+                let has_library = package.targets.iter().any(|target| target.kind() == Some(TargetKind::Library));
+                let tested = package.targets.iter().filter(|target| target.test);
+                let tested_targets = tested
+                    .filter_map(|target| Some(Target { kind: target.kind()?, name: target.name.clone() }))
+                    .collect();
+                (package.name.clone(), Member { folder, edges, closure, has_library, tested_targets })
             })
             .collect();
         Ok(Self { members })
+    }
+}
+
+impl PackageTarget {
+    fn kind(&self) -> Option<TargetKind> {
+        match self.kind.first()?.as_str() {
+            "lib" => Some(TargetKind::Library),
+            "bin" => Some(TargetKind::Program),
+            "test" => Some(TargetKind::Test),
+            _ => None,
+        }
     }
 }
 

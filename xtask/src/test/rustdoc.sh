@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Runs cargo's doc tests and also generates the documentation. At this point rustdoc is told where every built dependency is;
-# `cargo doc` would compile all of them again.
+# Generates the documentation of a crate where cargo would run its doc tests. At this point rustdoc is told where every built
+# dependency is; `cargo doc` would compile all of them again.
 set -euo pipefail
-rustdoc "$@"
 words=() is_test=
+arguments=("$@")
 while [ $# -gt 0 ]; do
     case $1 in
     --test) is_test=yes ;;
@@ -13,4 +13,5 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
-[ -z "$is_test" ] || rustdoc "${words[@]}" -D warnings --out-dir target/doc
+[ -n "$is_test" ] || exec rustdoc "${arguments[@]}"
+exec rustdoc "${words[@]}" -D warnings --out-dir target/doc
