@@ -26,7 +26,7 @@ The configuration is read from $BERTH_CONFIG or ~/.config/berth/config.yaml:
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ExitStatus {
     Ok,
-    /// Rejected or failed.
+    /// The request was rejected, or it failed.
     Failed,
     /// The command line or the configuration is wrong.
     Usage,

@@ -74,7 +74,7 @@ impl Failure {
 
     /// Adds a line with the controller's own words, if they were replaced. Scripts of earlier releases search for them.
     pub(crate) fn with_original_note(mut self) -> Self {
-        self.notes.extend(self.original.take().map(|original| format!("in the API's words: {original}")));
+        self.notes.extend(self.original.take().map(|original| format!("message of the API: {original}")));
         self
     }
 

@@ -256,7 +256,7 @@ mod tests {
             let invocation = Invocation::parse("berth network create a --subnet x");
             as_typed(Failure::failed(message).code("BE-1041"), &invocation).with_original_note().render(false)
         };
-        assert_eq!(for_scripts("v4: wrong"), "error[BE-1041]: --subnet: wrong\n  in the API's words: v4: wrong\n");
+        assert_eq!(for_scripts("v4: wrong"), "error[BE-1041]: --subnet: wrong\n  message of the API: v4: wrong\n");
         assert_eq!(for_scripts("no field"), "error[BE-1041]: no field\n");
     }
 

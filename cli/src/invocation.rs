@@ -27,7 +27,7 @@ pub(crate) struct Argument {
 }
 
 impl Invocation {
-    /// `matches` is what `program` has made of `words`.
+    /// `matches` is the result of parsing the command line, which is given too, with `program`.
     pub(crate) fn new(program: &Command, matches: &ArgMatches, words: &[String]) -> Self {
         let (mut command, mut matches, mut path) = (program, matches, Vec::new());
         while let Some((name, inner)) = matches.subcommand() {

@@ -18,7 +18,7 @@ pub(crate) struct Printer {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verbosity {
     None,
-    /// Plain lines.
+    /// Messages as plain lines, which suit a log.
     Lines,
     /// Also progress that is redrawn, on a terminal.
     Terminal,

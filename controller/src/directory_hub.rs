@@ -15,7 +15,7 @@ use tokio::time::Instant;
 /// Messages for one host, each with the time before which it is not sent.
 type Queue = mpsc::Sender<(v1::DirectoryUpdates, Instant)>;
 
-/// Cheap to clone.
+/// A handle to the directory streams of all hosts; its clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DirectoryHub {
     inbox: Arc<Mutex<DirectoryInbox<Queue>>>,

@@ -25,7 +25,7 @@ use crate::storage_hosts::StorageHosts;
 /// A host has its latest usage in memory.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Cheap to clone.
+/// Calls hosts over gRPC; its clones share their connections.
 #[derive(Clone)]
 pub(crate) struct GrpcHosts {
     pub(crate) peers: PeerConnector,

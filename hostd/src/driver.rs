@@ -137,7 +137,7 @@ impl Handle {
         self.keeper_messages.clone()
     }
 
-    /// See [`Agent::storage_jobs`].
+    /// The storage job of each VM whose disks no step is using; see [`Agent::storage_jobs`].
     pub(crate) fn storage_jobs(&self) -> watch::Receiver<BTreeMap<VmUid, Uid>> {
         self.storage_jobs.clone()
     }

@@ -46,7 +46,7 @@ impl Placement {
     }
 }
 
-/// See [`Placement::is_arriving`].
+/// Whether the guest still runs on the source of its migration; see [`Placement::is_arriving`].
 pub(crate) fn is_arriving(entry: &LedgerEntry) -> bool {
     entry.order().is_some_and(|order| order.role == MigrationRole::Target && order.state != MigrationState::Switched)
 }

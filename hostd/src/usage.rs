@@ -30,7 +30,7 @@ pub(crate) const INTERVAL: Duration = Duration::from_secs(10);
 /// How long reading the history may take, and storing the last measurements when the daemon stops.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The latest measurement.
+/// The figures of the latest measurement of the host and its VMs.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct CurrentUsage {
     /// End of the measurement.

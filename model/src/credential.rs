@@ -182,7 +182,7 @@ pub struct NewSession {
     pub secret_hash: Sha256Hash,
     pub expires_at: Timestamp,
     pub proof: LoginProof,
-    /// As in [`WebSession`].
+    /// Address of the client, as [`WebSession`] keeps it.
     pub address: String,
     pub browser: String,
 }

@@ -45,7 +45,7 @@ impl Timestamp {
         Millis(self.0.saturating_sub(earlier.0))
     }
 
-    /// In UTC.
+    /// The year and the month of this time, in UTC.
     pub(crate) const fn year_and_month(self) -> (u64, u64) {
         let (year, month, _) = civil_from_days(self.0 / 86_400_000);
         (year, month)

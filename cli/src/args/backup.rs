@@ -120,7 +120,7 @@ pub(crate) struct ScheduleSettings {
     /// Save the VMs with these labels: backup=daily
     #[arg(long, short = 'l', value_name = "SELECTOR")]
     pub(crate) selector: Option<String>,
-    /// Save VMs whatever their labels
+    /// Save all VMs, regardless of their labels
     #[arg(long, conflicts_with = "selector")]
     pub(crate) all_vms: bool,
     /// Select VMs in all projects, and not only in the current one
@@ -150,7 +150,7 @@ pub(crate) struct ScheduleSettings {
     /// Verify each backup when it is new, and again after this time
     #[arg(long, value_name = "SPAN")]
     pub(crate) verify_every: Option<Interval>,
-    /// Verify no backups
+    /// Do not verify the backups of this schedule
     #[arg(long, conflicts_with = "verify_every")]
     pub(crate) no_verify: bool,
     /// Limit for backups that run at once, and likewise for verifications [default: 4]

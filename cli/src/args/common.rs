@@ -34,7 +34,7 @@ pub(crate) struct SelectorArgs {
 // Options of a list of objects that belong to projects.
 #[derive(Args, Debug)]
 pub(crate) struct ListArgs {
-    /// Include all projects
+    /// Show those of all projects
     #[arg(short = 'A', long)]
     pub(crate) all_projects: bool,
     #[command(flatten)]

@@ -49,7 +49,7 @@ pub(crate) enum BudgetVerb {
     /// List disruption budgets, with the number of VMs that may be disturbed now
     #[command(alias = "ls")]
     List {
-        /// Include all projects
+        /// Show the budgets of all projects
         #[arg(short = 'A', long)]
         all_projects: bool,
     },

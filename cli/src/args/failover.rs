@@ -31,8 +31,8 @@ pub(crate) enum Verb {
     Settings(SettingsArgs),
     /// Suspend failover for work on the network or the storage, and wait until no keeper is armed
     ///
-    /// No host is fenced meanwhile, but a fence that has begun goes on. A host that the controllers do not reach keeps its
-    /// order; the command names it, and exits with 1.
+    /// No host is fenced meanwhile, but a fence that has begun continues. A host that the controllers do not reach keeps its
+    /// keeper armed; the command names it, and exits with 1.
     Suspend {
         /// How long, up to 7d, such as 1h
         #[arg(long = "for", value_name = "SPAN", value_parser = crate::duration::parse_with_unit)]
@@ -125,7 +125,7 @@ pub(crate) struct SetBmc {
 pub(crate) struct Power {
     /// Name of the host
     pub(crate) name: String,
-    /// What to do
+    /// Whether to show the power state, or how to switch it
     #[arg(value_enum, default_value_t)]
     pub(crate) action: PowerWord,
     /// Do not ask for confirmation if the host has VMs
@@ -138,7 +138,7 @@ pub(crate) enum PowerWord {
     /// Show whether the machine is on
     #[default]
     Status,
-    /// Switch it on
+    /// Switch the machine on
     On,
     /// Switch it off at once, without a shutdown
     Off,

@@ -50,7 +50,7 @@ pub(crate) enum HostVerb {
     /// Cordon a host and move its running VMs away, each by its eviction strategy
     ///
     /// The command prints the plan, and asks for confirmation if the cluster would lose a majority without the machine. It
-    /// follows the drain, and exits with 1 if VMs stay. The drain goes on if the command ends; repeat it to follow it
+    /// follows the drain, and exits with 1 if VMs stay. The drain continues if the command ends; repeat it to follow it
     /// again. No VM is deleted.
     Drain(Drain),
     /// Manage the BMC of a host, with which the controllers switch its machine off and on
@@ -112,11 +112,12 @@ Confirm that a host is dead, so that its VMs are started on other hosts.
 
 Only confirm this if the machine certainly runs nothing any more, for example because its power is off. Berth cannot
 distinguish a dead machine from one that only lost its network connection. If the host is still running, each of its VMs
-runs TWICE, on two different disks, until the host reconnects and stops the VMs that it still runs.
+runs TWICE until the host reconnects and stops them, and both copies can write to a disk in a shared pool.
 
-This cannot be undone. Each VM gets a new disk from its image. Its present disk, with all data, stays on the dead host.
-A VM with a volume on the dead host waits until the volume is detached. VMs with the run strategy Manual or Once are not
-started automatically.";
+This cannot be undone. Disks in shared pools keep their data. A VM with an ordinary boot disk in the pool 'local' gets a
+new disk from its image; its present disk, with all data, stays on the dead host. A VM with any other disk on the dead
+host waits until the host returns, or the disk is detached or restored from a backup. VMs with the run strategy Manual
+or Once are not started automatically.";
 
 #[derive(Args, Debug)]
 pub(crate) struct Update {

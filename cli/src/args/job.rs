@@ -11,7 +11,7 @@ pub(crate) enum Verb {
     /// List running jobs and the latest that have ended, oldest first
     #[command(alias = "ls")]
     List {
-        /// Include all projects
+        /// Show the jobs of all projects
         #[arg(short = 'A', long)]
         all_projects: bool,
     },

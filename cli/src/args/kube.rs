@@ -46,7 +46,7 @@ pub(crate) enum Verb {
     Scale {
         #[command(flatten)]
         object: ObjectArgs,
-        /// Number of workers
+        /// Number of nodes in the pool `workers`
         #[arg(long, value_name = "COUNT", group = "count")]
         workers: Option<u32>,
         /// Pool of the workers [default: the only one]
@@ -137,7 +137,7 @@ pub(crate) struct NodeArgs {
     /// Boot disk of each control-plane node, unless the image is larger [default: 20GiB]
     #[arg(long, value_name = "AMOUNT")]
     control_plane_disk_size: Option<Bytes>,
-    /// Number of nodes in the pool `workers`; with 0, pods run on the control plane [default: 1, or none beside --pool]
+    /// Number of nodes in the pool `workers`; with 0, pods run on the control plane [default: 1, or 0 with --pool]
     #[arg(long, value_name = "COUNT")]
     workers: Option<u32>,
     /// Instance type of the nodes in the pool `workers`

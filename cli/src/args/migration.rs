@@ -35,7 +35,7 @@ pub(crate) enum Verb {
     /// List the migrations that have not ended and the latest that have, oldest first
     #[command(alias = "ls")]
     List {
-        /// Include all projects
+        /// Show the migrations of all projects
         #[arg(short = 'A', long)]
         all_projects: bool,
         /// Only the migrations of this VM

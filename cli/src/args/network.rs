@@ -232,7 +232,7 @@ pub(crate) struct NicWriteArgs {
 pub(crate) enum DnsPolicy {
     /// The gateway of its network, then --dns-server
     Network,
-    /// Only --dns-server
+    /// Only the servers of --dns-server
     Own,
 }
 

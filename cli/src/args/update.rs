@@ -96,7 +96,7 @@ pub(crate) struct StartArgs {
     /// Version to install [default: the newest that the channel offers]
     #[arg(value_name = "VERSION")]
     pub(crate) release: Option<String>,
-    /// Run /etc/berth-update on every machine that has it, whatever the channel offers
+    /// Run /etc/berth-update on every machine that has it, regardless of what the channel offers
     #[arg(long, conflicts_with = "release")]
     pub(crate) packages: bool,
     /// Only update this machine; may be repeated

@@ -298,7 +298,7 @@ pub(crate) struct Update {
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ResetField {
-    /// The preference
+    /// The VM's preference and its settings
     Preference,
     /// CPU and memory settings
     Tuning,
@@ -306,23 +306,23 @@ pub(crate) enum ResetField {
     Guest,
     /// All hardware options
     Hardware,
-    /// PCI devices
+    /// The passed-through PCI devices
     Devices,
     /// All placement rules
     Rules,
-    /// --on-hosts
+    /// The rules of --on-hosts
     OnHosts,
-    /// --prefer-hosts
+    /// The rules of --prefer-hosts
     PreferHosts,
-    /// --host-group
+    /// The group of --host-group
     HostGroup,
-    /// --tolerate
+    /// The tolerations of --tolerate
     Tolerate,
-    /// --near and --apart
+    /// The rules of --near and --apart
     Affinity,
-    /// --spread
+    /// The rules of --spread
     Spread,
-    /// --priority
+    /// The priority of --priority
     Priority,
     /// --max-downtime, --on-stall, --auto-converge and --compression
     Migration,

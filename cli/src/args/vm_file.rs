@@ -24,7 +24,7 @@ pub(crate) struct Import {
     /// If the file has only one network, the default is the network `default`.
     #[arg(long = "map-network", value_name = "FROM=NETWORK[,mac=ADDRESS][,ip=ADDRESS]", value_parser = parse_mapping)]
     pub(crate) mappings: Vec<(String, v1::NicSpec)>,
-    /// Let the cluster choose the MAC addresses, for a VM that runs beside its original
+    /// Let the cluster choose the MAC addresses, for a VM whose original keeps running
     #[arg(long)]
     pub(crate) new_macs: bool,
     /// Number of virtual CPUs [default: from the file]

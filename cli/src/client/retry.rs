@@ -54,9 +54,9 @@ impl AttemptError {
 /// What a request does, which decides how a missing answer is handled.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum RequestKind {
-    /// Nothing changes.
+    /// The request changes nothing, so it may always be repeated.
     Read,
-    /// Something changes.
+    /// The request changes something, so its outcome can be unknown.
     Write {
         /// Sent with every attempt, so that the change is executed once.
         request_id: String,

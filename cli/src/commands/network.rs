@@ -16,7 +16,7 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
 
-/// Networks per request.
+/// Number of networks that one request lists.
 const PAGE_SIZE: u32 = 500;
 
 pub(super) fn service_client(channel: Channel) -> NetworkServiceClient<Channel> {

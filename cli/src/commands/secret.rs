@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::input;
 use crate::render;
 
-/// Secrets per request.
+/// Number of secrets that one request lists.
 pub(super) const PAGE_SIZE: u32 = 500;
 
 pub(super) fn service_client(channel: Channel) -> SecretServiceClient<Channel> {

@@ -41,7 +41,7 @@ pub(super) struct Joiner<'a> {
     pub(super) role: v1::IdentityRole,
     /// May be empty for hosts.
     pub(super) name: &'a str,
-    /// Number of hosts.
+    /// Number of hosts that can join with the token.
     pub(super) count: u32,
 }
 

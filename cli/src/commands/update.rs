@@ -61,7 +61,8 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
             steer(session, resume, request, Some(waiting)).await?;
         }
         Verb::Rollback { yes, waiting, request } => {
-            confirm(session, "this drains the updated machines again, whatever the maintenance window", yes).await?;
+            confirm(session, "this drains the updated machines again, also outside the maintenance window", yes)
+                .await?;
             steer(session, action(RolloutAction::Rollback), request, Some(waiting)).await?;
         }
     }

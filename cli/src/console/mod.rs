@@ -48,7 +48,7 @@ const MAX_CHUNK_BYTES: usize = 4096;
 pub(crate) struct ConsoleRequest {
     pub(crate) project: String,
     pub(crate) args: Console,
-    /// Value of `--timeout`.
+    /// Value of the option `--timeout`, if it was given.
     pub(crate) timeout: Option<Duration>,
 }
 

@@ -1,6 +1,6 @@
 //! Finds two things in the data of a console: the key that disconnects, and the text of `--until`.
 
-/// Ctrl-].
+/// The byte that a terminal sends for Ctrl-].
 const DISCONNECT_KEY: u8 = 0x1d;
 
 /// The bytes before the key that disconnects, and whether that key was pressed.

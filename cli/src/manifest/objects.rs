@@ -79,9 +79,9 @@ manifests! {
     }
     /// A secret. Its content is in one of the two fields, and is never exported.
     SecretManifest {
-        /// Content as text.
+        /// Content of the secret, as text.
         data: Option<String>,
-        /// Content in Base64.
+        /// Content of the secret, in Base64.
         binary_data: Option<String>,
         #[serde(rename = "size")]
         _size: Ignored,

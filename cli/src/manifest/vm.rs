@@ -18,7 +18,7 @@ use crate::args::migration::{machine_request, mobility_request};
 use crate::cloud_config::syntax_warning;
 
 manifests! {
-    /// A VM.
+    /// The manifest of the kind `VirtualMachine`.
     VmManifest {
         spec: VmSpec,
         #[serde(default)]

@@ -14,7 +14,7 @@ pub(super) const FILL_TEXT: &str = "x1";
 /// How much of a message is filled. Omitted fields show which keys are not always printed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum FillMode {
-    /// Every field.
+    /// Gives every field of a message a value.
     All,
     /// Values and lists whose field number has this bit set, or not set.
     Numbers { bit: i32, is_set: bool },

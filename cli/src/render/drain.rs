@@ -19,7 +19,7 @@ fn action(evacuation: &str) -> &str {
         "PausedCopy" => "paused copy",
         "ColdMove" => "cold move",
         "Stop" => "stop",
-        "TellOwner" => "tell its owner",
+        "TellOwner" => "notify its owner",
         other => other,
     }
 }

@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 /// A colour that emphasises what the text already says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Tone {
-    /// Healthy.
+    /// For a value that shows a healthy state.
     Good,
     /// In progress, or unknown.
     Waiting,
-    /// Needs attention.
+    /// For a value that needs attention.
     Bad,
 }
 

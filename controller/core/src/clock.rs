@@ -59,7 +59,7 @@ pub struct ClusterClock {
     /// None if too few have answered.
     is_agreed: Option<bool>,
     has_had_majority: bool,
-    /// By uptime.
+    /// Uptime of this controller at which the time last jumped.
     jumped_at: Option<Millis>,
     /// By how many seconds each wrong clock is ahead.
     wrong: BTreeMap<Machine, i64>,
@@ -167,12 +167,12 @@ impl Control {
         self.corrected.clock().state(self.environment.uptime())
     }
 
-    /// See [`ClusterClock::wrong_clocks`].
+    /// By how many seconds each wrong clock is ahead; negative if it is behind.
     pub fn wrong_clocks(&self) -> BTreeMap<Machine, i64> {
         self.corrected.clock().wrong_clocks().clone()
     }
 
-    /// See [`is_settled`].
+    /// Whether things may be deleted because of their age; see [`is_settled`].
     pub fn is_time_settled(&self) -> bool {
         is_settled(&self.applied_state(), self.clock_state(), self.now())
     }

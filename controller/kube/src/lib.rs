@@ -97,7 +97,7 @@ pub struct Api {
     journal: Journal,
     guests: Arc<dyn Guests>,
     pinned_views: Arc<list::PinnedViews>,
-    /// Ends watches.
+    /// Its cancellation ends all open watches.
     shutdown: CancellationToken,
 }
 

@@ -272,7 +272,7 @@ pub(crate) fn group_version(group: &str, version: &str) -> String {
 pub(crate) struct Subresource {
     pub(crate) of: Resource,
     pub(crate) name: &'static str,
-    /// `get` or `update`.
+    /// The verb that a Role must permit for it: `get` or `update`.
     pub(crate) verb: &'static str,
     pub(crate) right: Right,
 }

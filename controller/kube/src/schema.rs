@@ -17,7 +17,7 @@ pub(crate) enum Type {
     String,
     Integer,
     Boolean,
-    /// Base64 in JSON.
+    /// Bytes, which JSON has as a string in Base64.
     Bytes,
     Time,
     MicroTime,

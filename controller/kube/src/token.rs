@@ -34,7 +34,7 @@ struct Claims {
     /// In seconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     exp: Option<u64>,
-    /// Name and UID.
+    /// Name and UID of the Secret that holds the token, which is valid only while that exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     secret: Option<(String, Uid)>,
 }

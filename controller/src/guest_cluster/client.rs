@@ -26,7 +26,7 @@ const MAX_PAGES: usize = 20;
 
 #[derive(Clone, Copy)]
 pub(super) struct Server {
-    /// For messages.
+    /// How error messages name this server.
     pub(super) title: &'static str,
     /// One of the names that kubeadm writes into its certificate.
     pub(super) name: &'static str,

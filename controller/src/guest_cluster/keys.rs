@@ -51,7 +51,7 @@ struct Certified {
 pub(super) struct JoinToken {
     /// Six characters; no secret.
     pub(super) id: String,
-    /// Sixteen characters.
+    /// The secret part of the token, sixteen characters as kubeadm demands.
     pub(super) secret: String,
 }
 

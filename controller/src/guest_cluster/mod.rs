@@ -53,7 +53,7 @@ pub(crate) trait Infrastructure: Send + Sync + 'static {
     /// The zone of the VM's host.
     fn zone_of(&self, vm: VmUid) -> Option<Name>;
 
-    /// In ascending order.
+    /// The API addresses of all controllers, in ascending order.
     fn controller_endpoints(&self) -> Vec<SocketAddr>;
 
     /// The certificate authorities of the controllers, in PEM.

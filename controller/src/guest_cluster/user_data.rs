@@ -56,7 +56,7 @@ pub(super) fn render(cluster: &GuestCluster, keys: &Keys, node: &GuestNode, mtu:
     Ok(text)
 }
 
-/// Paths and contents.
+/// The files that cloud-init writes on a node, each as path and content.
 fn files(cluster: &GuestCluster, keys: &Keys, node: &GuestNode, mtu: u16) -> Result<Vec<(String, String)>, String> {
     let token = keys.join_token(&node.name);
     let mut own = vec![

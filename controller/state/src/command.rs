@@ -306,7 +306,7 @@ pub enum Body {
     UpdateNetwork {
         network: NetworkUid,
         labels: LabelChanges,
-        /// None: unchanged.
+        /// If it is missing, the DNS settings stay as they are.
         dns: Option<DnsConfig>,
         expect: Precondition,
     },

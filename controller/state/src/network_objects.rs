@@ -137,7 +137,7 @@ impl Cluster {
         kinds.into_iter().flat_map(move |kind| self.network_objects_of(kind, Some(project)))
     }
 
-    /// Sorted by name.
+    /// All address pools, sorted by name.
     pub fn address_pools(&self) -> impl Iterator<Item = (&Name, &AddressPoolSpec)> {
         self.network_objects_of(NetworkObjectKind::AddressPool, None).filter_map(|object| match &object.spec {
             NetworkObjectSpec::AddressPool(pool) => Some((&object.meta.name, pool)),

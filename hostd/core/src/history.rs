@@ -184,7 +184,7 @@ impl VmProgress {
 pub struct History<'a> {
     /// Survives a restart of the daemon.
     pub journals: &'a BTreeMap<VmUid, VmJournal>,
-    /// Survives it too.
+    /// Survives a restart of the daemon.
     pub migrations: &'a BTreeMap<Uid, MigrationJournal>,
     /// Does not survive a restart of the daemon.
     pub progress: &'a BTreeMap<VmUid, VmProgress>,

@@ -63,7 +63,7 @@ pub(crate) enum Sighting<'a> {
 pub(crate) enum Readiness<T> {
     Ready(T),
     NotYet,
-    /// With the reason.
+    /// It cannot become ready; the text says why.
     Never(String),
 }
 

@@ -167,7 +167,7 @@ impl<'a> SparseFile<'a> {
         Ok(self.extend_to(end)?)
     }
 
-    /// Appends a hole.
+    /// Grows the file to this length without writing data, which leaves a hole.
     pub(crate) fn extend_to(&mut self, length: u64) -> io::Result<()> {
         if length > self.length {
             self.file.set_len(length)?;

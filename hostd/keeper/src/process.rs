@@ -52,7 +52,7 @@ enum Event {
 
 /// The thread that raises one counter. It ends when this value is dropped.
 struct Counter {
-    /// In milliseconds.
+    /// Time between two raises of the counter, in milliseconds.
     interval: Arc<AtomicU64>,
     started_at: BootTime,
     /// None before the first result.

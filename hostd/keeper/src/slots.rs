@@ -23,7 +23,7 @@ enum Part {
 enum Store {
     /// With all slots of its pool.
     File(File),
-    /// With one slot.
+    /// An object in Ceph, which holds a single slot.
     Object { connection: Arc<Connection>, name: String },
 }
 

@@ -92,7 +92,7 @@ impl Element {
         self.attributes.iter().find(|(candidate, _)| *candidate == name).map(|(_, value)| value.as_str())
     }
 
-    /// Its children.
+    /// The child elements, in their order.
     pub(crate) fn elements(&self) -> &[Self] {
         match &self.content {
             Content::Children(children) => children,

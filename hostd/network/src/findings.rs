@@ -11,7 +11,7 @@ use berth_model::network::MacAddress;
 pub struct Findings {
     /// The addresses that this host must announce, each with the reason why it does not, or the empty text.
     pub announcements: BTreeMap<Uid, String>,
-    /// By load balancer.
+    /// The endpoints that fail their health check, by the UID of their load balancer.
     pub unhealthy_endpoints: BTreeMap<Uid, Vec<IpAddr>>,
     /// When a NIC of this host has last announced a shared address.
     pub claims: BTreeMap<(IpAddr, MacAddress), SystemTime>,

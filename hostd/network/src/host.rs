@@ -45,7 +45,7 @@ pub(crate) struct Shared {
 
 #[derive(Debug, Default)]
 pub(crate) struct State {
-    /// Without overlays.
+    /// The networks that the host's VMs need; their overlays follow from `directories`.
     desired: DesiredNetworks,
     directories: Directories,
     expects_directories: bool,

@@ -98,7 +98,7 @@ impl Lan {
         machine
     }
 
-    /// The host `hNUMBER`.
+    /// Adds the host with the name `hNUMBER` to this network.
     pub fn add_host(&self, number: u8) -> TestHost {
         let (namespace, dir) = (self.add_machine(number), tempfile::tempdir().unwrap());
         let options = Options {
@@ -150,7 +150,7 @@ pub struct Guest {
 }
 
 impl Guest {
-    /// IPv4 first.
+    /// The IPv4 and then the IPv6 address of the guest.
     pub fn addresses(&self) -> [IpAddr; 2] {
         [self.nic.address.v4.into(), self.nic.address.v6.into()]
     }

@@ -25,7 +25,7 @@ pub(crate) type HealthyEndpoints = BTreeMap<Uid, BTreeSet<IpAddr>>;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Overlay {
     pub(crate) directory: Arc<Directory>,
-    /// This host.
+    /// Name of the host on which this code runs.
     pub(crate) host: Name,
     /// None if no other host and no load balancer needs one.
     pub(crate) tunnel: Option<Tunnel>,

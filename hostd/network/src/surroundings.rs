@@ -81,7 +81,7 @@ impl Surroundings {
         Self { needed: found.into_iter().map(with_prefix).collect(), needs_resolvers }
     }
 
-    /// Sorted.
+    /// The addresses that this host needs to reach, sorted.
     pub(crate) fn needed_addresses(&self) -> Vec<NeededAddress> {
         self.needed.keys().copied().collect()
     }

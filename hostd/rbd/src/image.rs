@@ -22,7 +22,7 @@ const ABORT: c_int = -(Errno::ECANCELED as c_int);
 type Open = unsafe extern "C" fn(Handle, *const c_char, *mut Handle, *const c_char) -> c_int;
 type Reporter<'a> = &'a (dyn Fn(u64, u64) -> bool + Sync);
 
-/// An open image.
+/// An RBD image that this process has open.
 #[derive(Debug)]
 pub struct Image<'a> {
     connection: &'a Connection,

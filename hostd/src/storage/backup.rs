@@ -90,7 +90,7 @@ impl Tasks {
         Ok(self.repository(pool, secret.as_ref(), access)?.find_damage(series.0, backups)?)
     }
 
-    /// Blocks.
+    /// Executes a call of the leader in a backup pool. Blocks the thread until the pool has answered.
     pub fn call_backup_pool(&self, call: &BackupCall) -> Result<BackupAnswer> {
         let BackupCall { pool, secret, access, action } = call;
         let (repository, mut answer) = (self.repository(pool, secret.as_ref(), access)?, BackupAnswer::default());

@@ -105,7 +105,7 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    /// For `map_err`.
+    /// A function for `map_err` that adds the action and its path to an I/O error.
     pub fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { action, path, source }

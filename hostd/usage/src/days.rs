@@ -13,7 +13,7 @@ const MILLIS_PER_DAY: u64 = 86_400_000;
 /// What a database contains.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Detail {
-    /// All measurements.
+    /// Every measurement, as it was taken.
     Full,
     /// Steps of 5 minutes.
     Summary,

@@ -18,7 +18,7 @@ const VMS: u32 = 250;
 const DAYS: u64 = 30;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const MINUTE_MS: u64 = 60 * 1000;
-/// 2026-12-01 at midnight.
+/// 2026-12-01 at midnight, in milliseconds since 1970.
 const START_MS: u64 = 20_788 * DAY_MS;
 
 /// Simulated load: each figure of each VM changes with every measurement.

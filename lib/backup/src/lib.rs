@@ -106,7 +106,7 @@ pub struct Summary {
 pub struct Description {
     pub size: Bytes,
     pub attachment: Option<Vec<u8>>,
-    /// As in [`Summary`].
+    /// The same digest as in the backup's [`Summary`].
     pub sha256: Sha256Digest,
 }
 

@@ -31,7 +31,7 @@ pub(crate) static NEVER_CANCELLED: AtomicBool = AtomicBool::new(false);
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "there is one value per operation")]
 pub enum Location {
-    /// An existing directory.
+    /// A directory, which must exist already.
     Directory(PathBuf),
     S3 {
         /// `http[s]://server/bucket[/prefix]` or `http[s]://bucket.server[/prefix]`.

@@ -49,7 +49,7 @@ impl Repository {
         Ok(())
     }
 
-    /// Oldest first.
+    /// The saved states of the cluster in this pool, oldest first.
     pub fn states(&self) -> Result<BTreeSet<SavedState>, BackupError> {
         complete_states(&*self.open(&NEVER_CANCELLED)?, "states/")
     }

@@ -11,7 +11,7 @@ pub struct Request {
     pub number: usize,
     pub method: String,
     pub target: String,
-    /// By lower-case name.
+    /// The values of the headers, by their names in lower case.
     pub headers: BTreeMap<String, String>,
     pub body: Vec<u8>,
 }
@@ -37,7 +37,7 @@ impl Request {
 /// Serves one request per connection, until the test's process ends.
 #[derive(Debug)]
 pub struct Server {
-    /// `http://address:port`.
+    /// URL of the server, as `http://address:port`.
     pub url: String,
     requests: Arc<Mutex<Vec<Request>>>,
 }

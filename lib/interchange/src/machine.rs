@@ -12,7 +12,7 @@ const MAX_DEVICES: usize = 512;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Machine {
-    /// Any text.
+    /// The name in the file, which need not be valid in Berth.
     pub name: String,
     pub cpus: u32,
     /// Zero if the description has none.

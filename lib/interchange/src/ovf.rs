@@ -8,7 +8,7 @@ mod write;
 pub(crate) use self::read::read;
 pub use self::write::write;
 
-/// Values of `ResourceType`.
+/// The values of `ResourceType`, by which OVF tells kinds of devices apart.
 mod resource {
     pub(super) const CPU: u32 = 3;
     pub(super) const MEMORY: u32 = 4;

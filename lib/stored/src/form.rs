@@ -21,7 +21,7 @@ pub const FIRST_CLUSTER_VERSION: u32 = 1;
 pub trait StoredForm<M>: Sized {
     /// Returns the frozen part of a value, and adds the rest to `extensions`.
     fn to_stored(model: M, extensions: &mut ExtensionWriter) -> Self;
-    /// Reverses [`StoredForm::to_stored`].
+    /// Converts it back to the model, which reverses [`StoredForm::to_stored`].
     fn into_model(self, extensions: &mut ExtensionReader) -> M;
     /// Lowest cluster version whose members know all variants and extensions that this value uses.
     fn required_version(model: &M) -> u32;

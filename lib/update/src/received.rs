@@ -33,7 +33,7 @@ const RESTART_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Outcome {
-    /// The installed version.
+    /// The version that the update has installed, if it is known.
     version: Option<String>,
     #[serde(default)]
     error: String,

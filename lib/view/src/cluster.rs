@@ -165,7 +165,7 @@ impl From<v1::Member> for MemberView {
     }
 }
 
-/// 0 means unknown.
+/// Whether a version is 0, which means that it is unknown.
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde hands a reference")]
 const fn is_zero(version: &u32) -> bool {
     *version == 0

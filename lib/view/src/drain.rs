@@ -43,7 +43,7 @@ pub struct DrainStatusView {
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct DrainedVmView {
-    /// `project/name`.
+    /// The VM, as `project/name`.
     pub vm: String,
     /// None while it waits.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -105,7 +105,7 @@ pub struct DrainPlanView {
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct PlannedVmView {
-    /// `project/name`.
+    /// The VM, as `project/name`.
     pub vm: String,
     /// None: it cannot leave.
     #[serde(skip_serializing_if = "Option::is_none")]

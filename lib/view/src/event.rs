@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::{API_VERSION, serialize_time};
 
-/// Events, newest first.
+/// The events of an object, newest first.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct EventsView {

@@ -43,7 +43,7 @@ impl From<v1::FailoverSettings> for FailoverSettingsView {
 #[serde(rename_all = "camelCase")]
 pub struct BmcView {
     pub url: String,
-    /// `project/name`.
+    /// The secret with user and password, as `project/name`.
     pub secret: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub fingerprint: String,
@@ -84,7 +84,7 @@ pub struct HostFailoverView {
     pub bmc: Option<BmcView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<FenceView>,
-    /// `StillCounting` or `NoWitness`.
+    /// Why a silent host is not fenced yet: `StillCounting` or `NoWitness`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay: Option<String>,
 }
@@ -208,7 +208,7 @@ pub struct FailoverExplanationView {
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct WorstCaseView {
-    /// `Lease` or `Bmc`.
+    /// The proof that this case waits for: `Lease` or `Bmc`.
     pub proof: String,
     pub terms: Vec<WorstCaseTermView>,
     pub total_ms: u64,

@@ -33,7 +33,7 @@ pub struct GuestClusterStatusView {
     /// By the name of their pool.
     pub ready_nodes: BTreeMap<String, u32>,
     pub steps: Vec<StepView>,
-    /// Empty in lists.
+    /// Its nodes; a list of clusters leaves them out.
     pub nodes: Vec<NodeView>,
 }
 

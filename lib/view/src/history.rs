@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::{API_VERSION, enum_name, serialize_time};
 
-/// Changes, newest first.
+/// The changes that a request for history has found, newest first.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct HistoryView {

@@ -90,9 +90,9 @@ pub struct HostStatusView {
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct MachinesView {
-    /// Newest first.
+    /// The machine types that the host offers, newest first.
     pub machine_types: Vec<String>,
-    /// Best first.
+    /// The CPU models that the host offers, best first.
     pub cpu_models: Vec<String>,
     pub host_cpu: String,
     pub cpu_features: Vec<String>,
@@ -151,7 +151,7 @@ pub struct AcceleratorView {
 pub enum ThreadUse {
     /// Booked for a virtual CPU.
     Booked {
-        /// `project/name`.
+        /// The VM that has the thread, as `project/name`.
         vm: String,
         /// Index of the virtual CPU.
         vcpu: u32,
@@ -197,7 +197,7 @@ pub struct OrdinaryMemoryView {
     pub booked: Bytes,
 }
 
-/// Storage for volumes.
+/// The space that a host has for volumes.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 pub struct PoolView {
     #[serde(serialize_with = "serialize_bytes")]

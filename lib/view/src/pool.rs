@@ -46,7 +46,7 @@ pub struct PoolSpecView {
     /// One of `devices`. In a manifest, an empty text means none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub witness: Option<String>,
-    /// `read-only` or `take-over`.
+    /// How the cluster uses the location of another one: `read-only` or `take-over`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access: Option<String>,
     /// Name of a secret.
@@ -75,7 +75,7 @@ pub struct PoolStatusView {
     /// Whether a restored cluster only reads it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub withheld: bool,
-    /// By schedule.
+    /// When the cluster's state was last saved, by the name of the schedule.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub state_saved_at: BTreeMap<String, String>,
     /// Why it does not have these images of its disks yet, by digest.

@@ -18,7 +18,7 @@ pub struct ProjectView {
     pub quota: BTreeMap<String, u64>,
     /// Usage by resource, in its unit.
     pub usage: BTreeMap<String, u64>,
-    /// None: off.
+    /// If it is missing, new VMs are not protected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_protection: Option<ProtectionWord>,
 }

@@ -48,7 +48,7 @@ pub struct KnownVersionView {
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 pub struct OutdatedVmView {
-    /// `project/name`.
+    /// The VM, as `project/name`.
     pub vm: String,
     pub reason: String,
 }

@@ -67,7 +67,7 @@ impl From<Option<v1::UsageFigures>> for FiguresView {
 const VM_KIND: &str = "VmUsageHistory";
 const HOST_KIND: &str = "HostUsageHistory";
 
-/// Usage over time.
+/// The usage of a VM or a host over a span of time.
 #[derive(Serialize, Debug, Clone, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct UsageHistoryView {

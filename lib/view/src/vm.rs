@@ -64,12 +64,12 @@ pub struct VmSpecView {
     pub cpu_model: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub machine_type: String,
-    /// None: the default.
+    /// If it is missing, the VM has the default strategy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub eviction_strategy: Option<EvictionWord>,
     #[serde(skip_serializing_if = "MigrationOptions::is_empty")]
     pub migration: MigrationOptions,
-    /// None: off.
+    /// If it is missing, the VM is not protected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protection: Option<ProtectionWord>,
 }

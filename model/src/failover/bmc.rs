@@ -8,7 +8,7 @@ use crate::storage::SecretRef;
 pub struct Bmc {
     /// `https://ADDRESS` for Redfish, perhaps with the path of a system; or `ipmi://ADDRESS`. Both may have a port.
     pub url: String,
-    /// Contains `USER:PASSWORD`.
+    /// The secret that contains `USER:PASSWORD` of the BMC.
     pub secret: SecretRef,
     /// For Redfish: SHA-256 of the BMC's certificate, in hexadecimal. None: an authority of the system must have signed it.
     pub fingerprint: Option<String>,

@@ -22,7 +22,7 @@ pub enum WitnessPlace {
 pub struct Slot {
     pub pool: Name,
     pub place: WitnessPlace,
-    /// Below [`Slot::PER_POOL`].
+    /// Position of the slot in its pool, below [`Slot::PER_POOL`].
     pub index: u32,
     /// Revision of its creation. Both blocks contain it, so that those of an earlier slot do not count.
     pub id: Revision,

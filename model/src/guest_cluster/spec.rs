@@ -16,9 +16,9 @@ pub struct GuestClusterSpec {
     pub image: Name,
     /// Has the name [`NodePool::CONTROL_PLANE`], and an odd count.
     pub control_plane: NodePool,
-    /// Sorted by name.
+    /// The pools of workers, sorted by name.
     pub workers: Vec<NodePool>,
-    /// Never changes.
+    /// Is fixed when the cluster is created.
     pub networking: GuestNetworking,
     pub addons: Addons,
     /// Public keys, one line each, for the default user of the image. A change replaces all nodes.
@@ -93,7 +93,7 @@ pub struct NodeTemplate {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeTaint {
     pub key: String,
-    /// May be empty.
+    /// May be empty, as in a taint that has only a key.
     pub value: String,
     pub effect: NodeTaintEffect,
 }

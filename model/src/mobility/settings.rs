@@ -117,7 +117,7 @@ impl Default for MigrationLimits {
 /// When proposed moves are executed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum RebalanceMode {
-    /// On request.
+    /// Proposed moves are executed only on request.
     #[default]
     Manual,
     Automatic,

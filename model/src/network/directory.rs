@@ -21,7 +21,7 @@ pub struct GroupId(pub u64);
 pub struct Directory {
     pub rules: NetworkRules,
     pub hosts: BTreeMap<Name, TunnelEnd>,
-    /// By IPv4 address.
+    /// The NICs of the network, by their IPv4 address.
     pub members: BTreeMap<Ipv4Addr, Member>,
 }
 

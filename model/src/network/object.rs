@@ -21,7 +21,7 @@ impl NetworkObjectKind {
     pub const ALL: [Self; 5] =
         [Self::Policy, Self::LoadBalancer, Self::ExternalAddress, Self::SharedAddress, Self::AddressPool];
 
-    /// Name in messages.
+    /// How messages name this kind.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Policy => "network policy",

@@ -12,7 +12,7 @@ pub struct RbdPool {
     pub monitors: Vec<String>,
     /// Its name in Ceph.
     pub pool: String,
-    /// Without `client.`.
+    /// Name of Ceph's user, without the prefix `client.`.
     pub user: String,
     /// Contains the user's key or keyring.
     pub secret: SecretRef,
@@ -22,7 +22,7 @@ impl RbdPool {
     pub const DEFAULT_USER: &str = "berth";
     /// Ceph advises five monitors, and each may be named with two ports.
     pub const MAX_MONITORS: usize = 16;
-    /// As in DNS.
+    /// Maximum length of a monitor's host name, the same as in DNS.
     const MAX_HOST_BYTES: usize = 253;
 
     /// Host and port of a monitor; `None` if it is invalid.

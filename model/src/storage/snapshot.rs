@@ -27,7 +27,7 @@ pub struct Snapshot {
 pub struct SnapshotVm {
     pub uid: VmUid,
     pub name: Name,
-    /// Without user data.
+    /// The spec that the VM had, without its user data.
     pub spec: VmSpec,
 }
 

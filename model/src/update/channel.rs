@@ -82,7 +82,7 @@ pub struct Release {
 pub struct UpdateFile {
     pub name: String,
     pub size: u64,
-    /// In hexadecimal digits.
+    /// SHA-256 of the file, in hexadecimal digits.
     pub sha256: String,
 }
 

@@ -102,7 +102,7 @@ pub struct PlannedMachine {
 pub struct RolloutMachine {
     /// Its generation counts the changes of `stage`.
     pub meta: Meta,
-    /// In the plan.
+    /// Its place in the order in which the rollout updates machines.
     pub position: u32,
     pub plan: PlannedMachine,
     pub stage: MachineStage,

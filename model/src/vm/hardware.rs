@@ -18,7 +18,7 @@ pub struct Hardware {
     pub boot_serial: Option<String>,
     /// The firmware tries only these. Empty: the boot disk, and then the CDs.
     pub boot_order: Vec<BootDevice>,
-    /// Of all NICs.
+    /// The model of all NICs of the VM.
     pub nic_model: NicModel,
     /// Whether the guest gets an ID that changes when its boot disk was restored or copied.
     pub generation_id: bool,

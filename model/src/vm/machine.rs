@@ -34,7 +34,7 @@ pub struct Machine {
 /// The virtual hardware that a host offers. The default is a host that cannot migrate, as those of 0.1 and 0.2.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct MachineSupport {
-    /// Newest first.
+    /// The machine types that the host offers, newest first.
     pub machine_types: Vec<String>,
     /// The named models that it can run, best first.
     pub cpu_models: Vec<String>,

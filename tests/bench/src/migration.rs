@@ -51,7 +51,7 @@ const FILLED: &str = "memory is filled";
 /// Before and after a migration, so that the gap is seen whole and the work that follows it has ended.
 const REST: Duration = Duration::from_secs(2);
 
-/// One migration.
+/// The measurements of one migration.
 #[derive(Clone, Copy)]
 struct Sample {
     seconds: f64,

@@ -89,7 +89,7 @@ impl Ceph {
         self.monitor
     }
 
-    /// For the administrator.
+    /// The configuration file with which Ceph's tools act as the administrator.
     pub fn config_file(&self) -> PathBuf {
         self.dir.join("ceph.conf")
     }

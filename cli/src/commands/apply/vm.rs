@@ -35,7 +35,7 @@ struct VmChanges {
     /// All current NICs, if one of them gets other prefixes.
     rerouted_nics: Vec<NicView>,
     attach_nics: Vec<NicView>,
-    /// MAC addresses.
+    /// MAC addresses of the NICs to detach.
     detach_nics: Vec<String>,
     attach_disks: Vec<String>,
     detach_disks: Vec<String>,

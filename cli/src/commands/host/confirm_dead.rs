@@ -15,9 +15,9 @@ fn warning(name: &str) -> String {
     format!(
         "\
 THIS CANNOT BE UNDONE.
-You are about to confirm that the host {name:?} is DEAD. Its VMs will be started on other hosts, each with a
-NEW disk from its image. Their present disks, with all data, stay on the dead host.
-If it is still running and only lost its network connection, each of its VMs runs TWICE, with two diverging disks.
+You are about to confirm that the host {name:?} is DEAD. Its VMs will be started on other hosts. Those with an
+ordinary local boot disk get a NEW disk from their image; the present one, with all data, stays on the dead host.
+If it is still running and only lost its network connection, each of its VMs runs TWICE, which can destroy a shared disk.
 Make sure that the machine is off: check the machine itself or its power supply.
 "
     )

@@ -13,7 +13,7 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
 
-/// Images per request.
+/// Number of images that one request lists.
 const PAGE_SIZE: u32 = 200;
 
 pub(in crate::commands) async fn run(mut session: Session<'_>, filter: SelectorArgs) -> Result<ExitStatus, Failure> {

@@ -26,7 +26,7 @@ struct SshTarget<'a> {
     name: &'a Name,
     uid: VmUid,
     port: u16,
-    /// Value of `--timeout`.
+    /// Value of the global option `--timeout`, which the proxy command gets too.
     timeout: Option<Duration>,
 }
 

@@ -14,7 +14,7 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
 
-/// Volumes per request.
+/// Number of volumes that one request lists.
 const PAGE_SIZE: u32 = 500;
 
 pub(super) async fn list(

@@ -29,7 +29,7 @@ pub struct BackupPoolRequest {
     pub schedules: Vec<ScheduleRequest>,
 }
 
-/// Not validated.
+/// Changes of a pool's schedules as a client has sent them, before their validation.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ScheduleChanges {
     pub put: Vec<ScheduleRequest>,
@@ -98,7 +98,7 @@ pub(crate) fn check_not_withheld(view: &Cluster, pool: Option<&Name>) -> Result<
         .hint(format!("if the original is gone, run 'berth pool update {pool} --take-over'")))
 }
 
-/// None without changes.
+/// The command that changes the schedules of a pool; none if there are no changes.
 pub(crate) fn set_schedules(view: &Cluster, pool: &str, changes: &ScheduleChanges) -> Result<Option<Body>, Error> {
     if *changes == ScheduleChanges::default() {
         return Ok(None);

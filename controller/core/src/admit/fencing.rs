@@ -26,7 +26,7 @@ pub struct SetBmc {
     pub url: String,
     /// `PROJECT/NAME`, or `NAME` in the default project.
     pub secret: String,
-    /// Empty means none.
+    /// Fingerprint of the BMC's certificate; empty if it has none to compare.
     pub fingerprint: String,
 }
 

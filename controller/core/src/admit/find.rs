@@ -29,7 +29,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// Without preconditions.
+    /// The object of this name, whatever its UID and revision.
     pub fn named(project: &str, name: &str) -> Self {
         Self { project: project.into(), name: name.into(), ..Self::default() }
     }

@@ -25,7 +25,7 @@ pub struct GuestClusterRequest {
     pub address_pool: String,
     /// None: the first free one.
     pub api_address: Option<IpAddr>,
-    /// None: true.
+    /// If it is missing, the cluster gets a cloud controller manager.
     pub has_cloud_controller: Option<bool>,
     pub storage_classes: Vec<String>,
     pub has_node_exporter: bool,
@@ -39,13 +39,13 @@ pub struct GuestClusterRequest {
     pub is_slow: Option<bool>,
     /// None: five minutes, or twenty for slow nodes.
     pub replace_after_ms: Option<u64>,
-    /// None: ten minutes.
+    /// If it is missing, the timeout is ten minutes.
     pub drain_timeout_ms: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NodePoolRequest {
-    /// Empty means `workers`.
+    /// An empty name stands for the pool `workers`.
     pub name: String,
     pub count: u32,
     /// Without it, the defaults of the next two are 2 CPUs and 4 GiB.

@@ -190,7 +190,7 @@ pub(super) fn check_capacity(spec: &GuestClusterSpec) -> Result<(), Error> {
             let (count, max) = (spec.node_count(), room.saturating_sub(1));
             return Err(invalid(
                 field,
-                format!("{subnet} has room for {max} nodes and a replacement, not for {count}"),
+                format!("{subnet} has addresses for {max} nodes and a replacement, not for {count}"),
             )
             .hint("ask for fewer nodes, or create the guest cluster with a larger subnet"));
         }

@@ -128,7 +128,7 @@ pub fn find_network<'a>(view: &'a Cluster, target: &Target) -> Result<&'a Arc<Ne
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct UpdateNetwork {
     pub labels: LabelChanges,
-    /// None: unchanged.
+    /// If it is missing, the DNS settings stay as they are.
     pub dns: Option<DnsConfig>,
     pub fixed: Option<FixedSettings>,
 }

@@ -224,7 +224,7 @@ fn kept_by_rules(
     kept.map(|(backup, _)| backup.meta.uid).collect()
 }
 
-/// Such as `web-1-20260304-0200-k3f9`.
+/// The name of a scheduled backup, such as `web-1-20260304-0200-k3f9`.
 fn backup_name(vm: &Name, now: Timestamp, uid: Uid) -> Name {
     let (digits, uid): (String, _) = (now.to_string().chars().filter(char::is_ascii_digit).collect(), uid.as_str());
     let name = format!("{:.44}-{}-{}-{}", vm.as_str(), &digits[..8], &digits[8..12], &uid[uid.len() - 4..]);

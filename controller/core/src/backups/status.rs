@@ -35,7 +35,7 @@ impl<'a> VmBackups<'a> {
     }
 }
 
-/// Newest first.
+/// The backups that a schedule has made, newest first.
 pub(super) fn made_by<'a>(
     view: &'a Cluster,
     vm: &Vm,

@@ -37,7 +37,7 @@ fn fresh_uid() -> Uid {
     Uid::from_bits(NEXT.fetch_add(1, Ordering::Relaxed).into())
 }
 
-/// Oldest first.
+/// All backups of the world, oldest first.
 fn backups(world: &World) -> Vec<Snapshot> {
     let mut all: Vec<_> = world.cluster.backups_in(&name("vault")).cloned().collect();
     all.sort_by_key(|backup| backup.meta.created_at);

@@ -46,7 +46,7 @@ pub struct Bookings {
     pub cpu_total: u64,
     /// Thousandths of a thread, pinned or shared.
     pub cpu_booked: u64,
-    /// With hugepages.
+    /// All memory of the host, including hugepages.
     pub memory_total: Bytes,
     pub memory_booked: Bytes,
 }

@@ -164,7 +164,7 @@ const MAX_SORTED: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct VmIndex {
-    /// By number.
+    /// The row of each VM, at the index that `numbers` has for it.
     rows: Vec<Option<Row>>,
     numbers: BTreeMap<VmUid, usize>,
     free_numbers: Vec<usize>,

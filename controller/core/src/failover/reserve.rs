@@ -19,7 +19,7 @@ use crate::error::{Error, ErrorKind};
 pub struct Amounts {
     /// Threads, whether pinned or shared.
     pub cpus: MilliCpus,
-    /// Without hugepages.
+    /// Memory in ordinary pages; hugepages are counted separately.
     pub memory: Bytes,
     pub hugepages_2m: Bytes,
     pub hugepages_1g: Bytes,

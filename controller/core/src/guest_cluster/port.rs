@@ -56,7 +56,7 @@ pub struct SurveyedNode {
     pub is_ready: bool,
     /// Why it is not ready.
     pub message: String,
-    /// Of its kubelet.
+    /// The version of Kubernetes that its kubelet reports.
     pub version: String,
     /// The first of the static pods of a control plane that it lacks, or that is not ready. A worker has none of them.
     pub unready_static_pod: Option<&'static str>,

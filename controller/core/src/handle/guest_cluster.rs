@@ -144,7 +144,7 @@ impl Control {
                 &mut index,
                 &mut cluster.clone(),
                 pool,
-                "a new node beside the one that it replaces",
+                "a new node in addition to the one that it replaces",
             )?;
         }
         Ok(body)
@@ -184,7 +184,7 @@ impl Control {
             return Err(Error::new(
                 ErrorKind::Exhausted,
                 "BE-2091",
-                format!("{context}, because no host has room: {reasons}"),
+                format!("{context}, because no host has free capacity: {reasons}"),
             )
             .hint("ask for fewer or smaller nodes, loosen their rules, or add a host; 'berth host capacity' shows what is free"));
         }

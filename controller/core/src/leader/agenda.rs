@@ -108,7 +108,7 @@ impl Turn {
         self.id
     }
 
-    /// See [`Duty::IS_URGENT`].
+    /// Whether the step runs in the leader's loop itself; see [`Duty::IS_URGENT`].
     pub fn is_urgent(&self) -> bool {
         self.duty.0.is_urgent()
     }

@@ -116,7 +116,7 @@ impl<'a, E: Send + 'static> Step<'a, E> {
         self.wants_look = true;
     }
 
-    /// Sets a timer.
+    /// Has the duty called again with this event when the delay has passed.
     pub fn after(&mut self, delay: Millis, event: E) {
         self.timers.push((Millis(self.now.0.saturating_add(delay.0)), event));
     }
@@ -204,7 +204,7 @@ impl<'a, E: Send + 'static> Step<'a, E> {
         Reply::new(move |answer| drop(replies.send(to_event(answer))))
     }
 
-    /// See [`clock::is_settled`].
+    /// Whether things may be deleted because of their age; see [`clock::is_settled`].
     pub(crate) fn is_time_settled(&self) -> bool {
         clock::is_settled(self.view, self.services.clock_state(), self.services.wall_clock())
     }

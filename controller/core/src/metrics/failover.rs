@@ -23,7 +23,7 @@ pub struct FailoverMetrics {
     pub hosts_without_witness: u64,
 }
 
-/// Numbers of hosts.
+/// Numbers of hosts, by the state of their keeper.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KeeperCounts {
     pub missing: u64,

@@ -29,7 +29,7 @@ pub struct RolloutTarget {
     pub version: String,
     /// Instead of a version: only run update commands.
     pub is_for_packages: bool,
-    /// Empty: all.
+    /// Names of the machines to update; if it is empty, all are.
     pub machines: Vec<String>,
 }
 

@@ -14,7 +14,7 @@ use crate::resource::Resource;
 use crate::status::{Result, Status};
 use crate::wire::body::{self, Decoded, MAX_BODY_BYTES, MAX_DEPTH};
 
-/// As in Kubernetes.
+/// Maximum number of operations in a JSON patch, the same as in Kubernetes.
 const MAX_OPERATIONS: usize = 10_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,7 +22,7 @@ pub(crate) enum Patch {
     Json,
     Merge,
     Strategic,
-    /// Server-side apply.
+    /// A server-side apply, which tracks the manager of each field.
     Apply,
 }
 

@@ -177,7 +177,7 @@ pub(super) fn give_host(draft: &mut Draft, volume: &Volume) -> Step {
     let hosts = view.hosts.values().filter(|host| view.runs_tasks(host));
     let fitting = hosts.filter(|host| view.check_pool(pool, host, volume.spec.size).is_ok());
     let best = fitting.min_by_key(|host| (host.spec.cordoned, Reverse(host.inventory.pool.free)));
-    let full = || Blocked::Waiting(PROVISIONING, format!("no host has room for volume {}", volume.meta.name));
+    let full = || Blocked::Waiting(PROVISIONING, format!("no host has free space for volume {}", volume.meta.name));
     move_to(draft, Uid::from_bits(draft.random()), volume, best.ok_or_else(full)?.uid())
 }
 

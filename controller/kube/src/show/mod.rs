@@ -28,7 +28,7 @@ use crate::wire::request::Target;
 
 pub(crate) use encoded::encode_stored;
 
-/// An existing object.
+/// An object that a lookup has found.
 #[derive(Debug)]
 pub(crate) struct Found {
     pub(crate) source: Source,

@@ -21,7 +21,7 @@ use crate::{Api, Client};
 pub enum GuestEndpoint {
     Console,
     Screen,
-    /// A TCP port.
+    /// A TCP port of the guest.
     Port(u16),
 }
 

@@ -14,7 +14,7 @@ use crate::wire::request::Target;
 use crate::wire::validate;
 use crate::write::generate_name;
 
-/// As in KubeVirt.
+/// Start of the names of migrations that virtctl requests, the same as in KubeVirt.
 const NAME_PREFIX: &str = "kubevirt-migrate-vm-";
 
 pub(super) fn migrate(draft: &mut Draft, actor: &Actor, subject: &Subject, options: &Value) -> Result<()> {

@@ -17,7 +17,7 @@ const OF_MACHINE: Fields = &[
     ("domain.devices.interfaces.[].passt", "the guest has an address of its own, as with bridge"),
     ("domain.devices.blockMultiQueue", "Berth chooses the number of queues"),
     ("domain.devices.networkInterfaceMultiqueue", "Berth chooses the number of queues"),
-    ("priorityClassName", "no VM is stopped to make room for another"),
+    ("priorityClassName", "no VM is stopped to free capacity for another"),
     ("volumes.[].containerDisk.imagePullPolicy", "a namespace downloads each image once"),
     ("networks.[].multus.default", "the first interface has the default route"),
 ];

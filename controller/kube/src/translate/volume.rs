@@ -42,7 +42,7 @@ pub(crate) enum Content {
         namespace: Option<Name>,
         name: Name,
     },
-    /// A VolumeSnapshot.
+    /// A copy of the data of a VolumeSnapshot.
     Snapshot {
         namespace: Option<Name>,
         name: Name,

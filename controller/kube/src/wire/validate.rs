@@ -18,7 +18,7 @@ use crate::status::{Result, Status};
 /// More would not help anybody.
 const MAX_FINDINGS: usize = 50;
 
-/// The parameter `fieldValidation`.
+/// What happens with unknown fields, as the parameter `fieldValidation` asks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Strictness {
     Ignore,

@@ -90,7 +90,7 @@ fn apply_command(
     }
 }
 
-/// See [`IdempotencyCache::evict`].
+/// The latest time that a request ID may carry; see [`IdempotencyCache::evict`].
 fn newest_valid_id(cluster: &Cluster) -> Timestamp {
     cluster.last_entry_time.plus(IdempotencyCache::MAX_CLOCK_AHEAD)
 }

@@ -60,7 +60,7 @@ pub struct BackupRef {
 }
 
 impl BackupRef {
-    /// At any revision.
+    /// Refers to this backup by its UID, whatever its revision.
     pub fn of(backup: &Snapshot) -> Self {
         let (project, name) = (backup.meta.project.clone(), backup.meta.name.clone());
         Self { project, name, uid: backup.meta.uid, expect: Precondition::default() }

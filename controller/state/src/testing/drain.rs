@@ -10,7 +10,7 @@ use super::storage::new_object;
 use crate::drains::DrainCommand;
 use crate::{Body, Precondition};
 
-/// Deadline of [`start_drain`].
+/// The deadline that [`start_drain`] gives a drain.
 pub const DEADLINE: Millis = Millis::seconds(600);
 
 /// Command that drains host number `host`.

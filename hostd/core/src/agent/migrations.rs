@@ -253,7 +253,7 @@ impl Agent {
         self.ledger.migrations().values().filter_map(report).map(|report| (report.migration, report)).collect()
     }
 
-    /// See [`migration::is_awaited`].
+    /// Whether a domain of this VM can only be one that has not arrived yet; see [`migration::is_awaited`].
     pub(super) fn is_awaited(&self, entry: &LedgerEntry) -> bool {
         migration::is_awaited(entry, self.ledger.migrations_of(entry.vm()))
     }

@@ -39,7 +39,7 @@ pub(crate) struct MigrationProgress {
     pub(crate) has_seen_domain: bool,
     /// Source: set when the transfer begins.
     pub(crate) convergence: Option<Convergence>,
-    /// The latest figures.
+    /// The figures that the hypervisor has reported last.
     pub(crate) figures: MigrationFigures,
     /// The figures for reports during the transfer, and when they were taken.
     pub(crate) published_figures: Option<(MigrationFigures, BootTime)>,

@@ -42,7 +42,7 @@ pub(crate) fn departure(
         } else if domain.state == expected_state {
             Readiness::Ready(())
         } else {
-            Readiness::Never("the guest is paused or shuts down, although nobody has asked Berth for that".into())
+            Readiness::Never("the guest is paused or shuts down, although Berth did not request that".into())
         }
     })
 }

@@ -211,7 +211,7 @@ fn unreachable(socket: &Path, error: &io::Error) -> BackendError {
     BackendError::Unreachable { target: format!("libvirt at {}", socket.display()), message }
 }
 
-/// Encoded values.
+/// The encoded values of one message of libvirt's protocol.
 #[derive(Default)]
 struct Body(Vec<u8>);
 

@@ -87,7 +87,7 @@ pub(super) struct Follower {
     storage: Arc<HostStorage>,
     host: Arc<dyn Surroundings>,
     vms: HashMap<VmUid, FollowedVm>,
-    /// By pool.
+    /// The running task that writes to each pool, by the pool's UID.
     pub(super) writers: HashMap<Uid, JoinHandle<Vec<Outcome>>>,
 }
 
@@ -180,7 +180,7 @@ impl Follower {
                     if followed.retry_at.replace(now.plus(PAUSE_AFTER_FAILURE)).is_none() {
                         tracing::warn!(
                             vm.id = %save.vm, %error,
-                            "cannot save UEFI variables and TPM state beside the boot disk; another host would get older ones"
+                            "cannot save UEFI variables and TPM state in the pool of the boot disk; another host would get older ones"
                         );
                     }
                 }

@@ -37,7 +37,7 @@ use rbd::CephPool;
 
 /// An open pool. Calls block.
 pub trait Pool: Debug + Send + Sync {
-    /// Always [`PoolOnHost::Ready`].
+    /// The state of a pool that works, so always [`PoolOnHost::Ready`]; one that does not gives an error.
     fn state(&self) -> Result<PoolOnHost, StorageError>;
 
     fn capabilities(&self) -> Result<PoolCapabilities, StorageError>;

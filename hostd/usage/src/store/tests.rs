@@ -11,7 +11,7 @@ use crate::recorder::Recorder;
 const SECOND: u64 = 1000;
 const HOUR: u64 = 3600 * SECOND;
 const DAY: u64 = 24 * HOUR;
-/// 2026-12-22 at midnight.
+/// 2026-12-22 at midnight, in the time of the store.
 const MIDNIGHT: u64 = 20_809 * DAY;
 
 struct Fixture {

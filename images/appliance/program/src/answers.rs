@@ -70,7 +70,7 @@ pub struct Network {
     pub address: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gateway: Option<IpAddr>,
-    /// Name servers.
+    /// Addresses of the DNS servers that the machine uses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dns: Option<Vec<IpAddr>>,
     /// Interface, by name or MAC address. Default: the only one that has a connection.
@@ -97,7 +97,7 @@ pub struct Cluster {
     /// Directory beside the answer file that `berth-controller init --out` has written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub files: Option<String>,
-    /// Join token.
+    /// The token with which the machine joins the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
     /// Addresses of controllers, for the token.

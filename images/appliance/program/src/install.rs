@@ -44,7 +44,7 @@ pub fn run() -> Result<()> {
     }
 }
 
-/// A checked installation.
+/// An installation whose answers and disk have passed all checks.
 struct Plan {
     answers: Answers,
     disk: Device,

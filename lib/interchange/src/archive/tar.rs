@@ -17,7 +17,7 @@ const MAX_HEADER_BYTES: u64 = 4 << 20;
 
 struct Member {
     name: String,
-    /// With its holes.
+    /// Size of the file, including the holes of a sparse one.
     size: u64,
     /// Whether the data begins with a list of its ranges, as bsdtar writes sparse files.
     has_map: bool,

@@ -31,7 +31,7 @@ use crate::API_VERSION;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Equivalent {
     command: Option<Command>,
-    /// YAML.
+    /// The manifest that does the same, in YAML, if there is one.
     pub manifest: Option<String>,
 }
 

@@ -17,7 +17,7 @@ words! {
     }
     /// Firmware of a VM.
     FirmwareWord of Firmware {
-        /// BIOS
+        /// The legacy BIOS of a PC
         Bios = "bios",
         /// UEFI without Secure Boot
         Uefi = "uefi",
@@ -30,7 +30,7 @@ words! {
         NoCloud = "no-cloud",
         /// OpenStack config drive, for cloud-init and cloudbase-init
         ConfigDrive = "config-drive",
-        /// Ignition
+        /// Ignition, for Fedora CoreOS and Flatcar
         Ignition = "ignition",
         /// Answer file for Windows Setup and sysprep
         Unattended = "unattended",

@@ -51,7 +51,7 @@ words! {
     }
     /// What the hardware clock of a guest shows.
     ClockWord of ClockOffset {
-        /// UTC
+        /// Universal time, as Linux expects
         Utc = "utc",
         /// The time in the zone of the host
         Local = "local",

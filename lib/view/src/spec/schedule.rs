@@ -23,7 +23,7 @@ pub struct ScheduleSpec {
     /// Empty means all VMs, and missing none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
-    /// Missing means all.
+    /// The project whose VMs it saves; if it is missing, all projects.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
     #[serde(default)]

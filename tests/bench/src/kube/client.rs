@@ -32,13 +32,13 @@ pub(super) enum Protocol {
     Etcd,
 }
 
-/// One connection.
+/// A client with a single connection to the server.
 pub(super) struct Client {
     channel: Channel,
     protocol: Protocol,
 }
 
-/// An open watch.
+/// The stream of events of an open watch.
 pub(super) enum Events {
     Kubernetes { body: Body, unread: BytesMut },
     Etcd(Box<Streaming<WatchResponse>>),

@@ -24,7 +24,7 @@ const TIMEOUT_SECONDS: u64 = 600;
 /// Seconds of one round.
 struct Round {
     berth: f64,
-    /// Download and conversion.
+    /// Time that the plain tools need for download and conversion.
     tools: f64,
     verify: f64,
     sync: f64,

@@ -21,7 +21,7 @@ const COUNTERS: [(&str, &str, f64); 4] = [
 /// Length of a step. A measurement belongs to the step in which its middle lies.
 const STEP_MS: u64 = 10_000;
 
-/// Values by column.
+/// The values of one step in time, by the name of their column.
 type Step = BTreeMap<String, f64>;
 
 fn now_ms() -> u64 {

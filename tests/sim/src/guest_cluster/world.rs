@@ -143,7 +143,7 @@ impl Simulation {
         }
     }
 
-    /// In virtual seconds.
+    /// The virtual time since the start, in seconds.
     pub const fn elapsed(&self) -> u64 {
         self.now / 1000
     }

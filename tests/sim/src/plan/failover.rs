@@ -31,7 +31,7 @@ pub(crate) struct Setup {
     pub(crate) settings: FailoverSettings,
     /// Each with the pool of its boot disk.
     pub(crate) vms: Vec<(Protection, &'static str)>,
-    /// For each host.
+    /// The kind of BMC of each host, if it has one.
     pub(crate) bmcs: Vec<Option<BmcKind>>,
     /// Without it, only the planned faults occur, exactly at their times.
     pub(crate) has_aimed_faults: bool,

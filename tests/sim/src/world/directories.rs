@@ -65,7 +65,7 @@ impl Drop for Stream {
 /// The end of the queues that the leader's duty has.
 pub(super) struct Link(mpsc::Receiver<(Name, Option<NewStream<Stream>>, HostReport)>);
 
-/// The other end.
+/// The leader's end of a host's link for directories.
 #[derive(Debug)]
 pub(super) struct LeaderEnd {
     inbox: mpsc::Sender<(Name, Option<NewStream<Stream>>, HostReport)>,

@@ -60,7 +60,7 @@ struct File {
     owner: Option<DiskOwner>,
     /// The image below it. Not known for every local file.
     image: Option<Sha256Digest>,
-    /// Of a backup.
+    /// Whether the file is a backup that has been damaged.
     is_damaged: bool,
 }
 

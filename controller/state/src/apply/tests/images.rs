@@ -51,7 +51,7 @@ fn refresh_replaces_the_file_only_when_it_succeeds() {
 }
 
 #[test]
-fn what_release_0_2_cannot_read_needs_version_3() {
+fn images_unknown_to_release_0_2_need_version_3() {
     let commands = [
         import("a", "a", None, false),
         import("a", "a", None, true),

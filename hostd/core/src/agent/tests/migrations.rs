@@ -159,7 +159,7 @@ fn source_gives_up_for_a_guest_that_does_not_run() {
     pair.source.send_input(Input::DomainEvent);
     pair.enter(MigrationState::Booked);
     pair.run_hosts(0);
-    assert!(pair.state == MigrationState::Aborted && pair.reason().contains("nobody has asked"));
+    assert!(pair.state == MigrationState::Aborted && pair.reason().contains("did not request"));
 }
 
 #[test]

@@ -110,7 +110,7 @@ struct Case<'a> {
     uid: &'a str,
     source: String,
     victim: Victim,
-    /// Index in [`POINTS`].
+    /// The step at which the fault strikes, as an index into [`POINTS`].
     point: usize,
 }
 

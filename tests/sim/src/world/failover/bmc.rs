@@ -26,7 +26,7 @@ pub(super) fn bmc_of(machine: usize, meant_for: usize) -> Bmc {
     Bmc { url: format!("ipmi://bmc{machine}:{meant_for}"), secret, fingerprint: None }
 }
 
-/// Reverses [`bmc_of`].
+/// Takes apart a URL that [`bmc_of`] has made.
 fn parse_url(url: &str) -> (usize, usize) {
     let numbers = url.strip_prefix("ipmi://bmc").and_then(|rest| rest.split_once(':'));
     let numbers = numbers.and_then(|(machine, host)| machine.parse().ok().zip(host.parse().ok()));

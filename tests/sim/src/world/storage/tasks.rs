@@ -30,7 +30,7 @@ type TaskReply = Reply<Result<TaskStatus, CallError>>;
 
 #[derive(Debug)]
 pub(crate) struct SimTask {
-    /// The latest request.
+    /// The task as the leader has last sent it.
     task: Task,
     /// The copies that it is writing.
     copies: Vec<RunningCopy>,
