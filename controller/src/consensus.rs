@@ -64,7 +64,7 @@ impl RaftConsensus {
 /// Whether to answer reads without asking the leader. With this fault, the linearizability test must find stale reads. Release
 /// builds have no such switch.
 fn answers_stale_reads() -> bool {
-    berth_telemetry::IS_DEVELOPMENT_BUILD && std::env::var_os("BERTH_TEST_STALE_READS").is_some()
+    cfg!(debug_assertions) && std::env::var_os("BERTH_TEST_STALE_READS").is_some()
 }
 
 impl RaftConsensus {

@@ -28,8 +28,7 @@ impl Environment for SystemEnvironment {
 
     fn time_scale(&self) -> TimeScale {
         // A shorter lease or timeout is no setting for production, so only development builds obey the lab.
-        let percent =
-            std::env::var("BERTH_TEST_LIVENESS_PERCENT").ok().filter(|_| berth_telemetry::IS_DEVELOPMENT_BUILD);
+        let percent = std::env::var("BERTH_TEST_LIVENESS_PERCENT").ok().filter(|_| cfg!(debug_assertions));
         percent.and_then(|percent| percent.parse().ok()).map(|percent| TimeScale { percent }).unwrap_or_default()
     }
 

@@ -172,9 +172,7 @@ fn share_dependencies(source: &Path, target: &Path) -> Result<()> {
     let manifest = source.join("Cargo.toml");
     let released = fs::read_to_string(&manifest)?;
     let today = fs::read_to_string(checkout::root().join("Cargo.toml"))?;
-    // Only with them does the controller of a release obey the variables of tests.
-    let assertions = "[profile.dev.package.berth-controller]\ndebug-assertions = true\n";
-    fs::write(&manifest, format!("{}{assertions}{}", &released[..profiles(&released)], &today[profiles(&today)..]))?;
+    fs::write(&manifest, format!("{}{}", &released[..profiles(&released)], &today[profiles(&today)..]))?;
     fs::copy(checkout::root().join("rust-toolchain.toml"), source.join("rust-toolchain.toml"))?;
     dependencies::copy("debug", target)
 }
@@ -190,7 +188,6 @@ fn compile(source: &Path, target: &Path, parts: Parts) -> Result<Option<String>>
     // Warnings of a newer compiler must not fail the build.
     cargo.env_remove("RUSTC_WORKSPACE_WRAPPER").env_remove("CLIPPY_ARGS");
     cargo.env("CARGO_TARGET_DIR", target).env("CARGO_INCREMENTAL", "0").current_dir(source);
-    cargo.env("CARGO_PROFILE_DEV_DEBUG", "false");
     cargo.args(["build", "--locked", "--workspace", "--features", checkout::FEATURES, "--test", test]);
 
     cargo.args(PROGRAMS.iter().flat_map(|program| ["--bin", program]));

@@ -3,7 +3,6 @@
 //! Each rule is a pure function from parsed data to findings, so that tests can run it on invalid examples. This file
 //! reads the checkout and prints the findings; the rules are in the submodules.
 
-mod assertions;
 mod configuration;
 mod dependencies;
 mod documents;
@@ -59,8 +58,6 @@ pub(crate) fn run() -> Result<()> {
     findings.extend(manifests::lints(&tree.manifests));
     findings.extend(source::no_unsafe(&tree.sources));
     findings.extend(source::length(&tree.sources));
-    let manifest = fs::read_to_string(root.join("Cargo.toml"))?.parse().context("cannot parse Cargo.toml")?;
-    findings.extend(assertions::are_enabled(&workspace, &manifest, &tree.sources));
     findings.extend(documents::decisions(&tree.decisions));
     findings.extend(documents::error_pages(&tree.sources, &tree.error_pages));
     findings.extend(documents::error_index(&tree.error_index, &tree.error_pages));

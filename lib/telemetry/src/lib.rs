@@ -18,6 +18,3 @@ pub use metrics::{METRICS_CONTENT_TYPE, Metrics};
 pub use page::MetricsPage;
 pub use process::raise_open_files_limit;
 pub use shutdown::{DrainResult, drain, shutdown_signal};
-
-/// Whether the program was built in the dev profile. Only then does it obey the variables with which tests change its behaviour.
-pub const IS_DEVELOPMENT_BUILD: bool = cfg!(debug_assertions);

@@ -28,8 +28,7 @@ pub struct ExitOnPanic {
 impl ExitOnPanic {
     pub fn new(name: &'static str) -> Self {
         let guard = Self { name };
-        let must_fail =
-            crate::IS_DEVELOPMENT_BUILD && std::env::var(FAILING_TASK_VARIABLE).is_ok_and(|task| task == name);
+        let must_fail = cfg!(debug_assertions) && std::env::var(FAILING_TASK_VARIABLE).is_ok_and(|task| task == name);
         assert!(!must_fail, "{FAILING_TASK_VARIABLE} names this task");
         guard
     }

@@ -98,8 +98,9 @@ const BUDGETS: [(&str, u64); 7] = [
     ("berth-integration::install", 360),
     ("berth-integration::lab", 900),
     ("berth-integration::faults", 150),
-    ("berth-sim::histories", 180),
-    ("berth-raftsim::seeds", 360),
+    // These two run in the background, as long as the tests in labs.
+    ("berth-sim::histories", 900),
+    ("berth-raftsim::seeds", 900),
     ("berth-raft::consensus", 120),
     ("berth-planner", 90),
 ];

@@ -86,8 +86,7 @@ impl Files {
             None => {
                 let installed = std::env::current_exe().ok().map(|exe| exe.with_file_name("../share/berth/web"));
                 // Whoever can write to the sources of a released program must not get into its sessions.
-                let sources = berth_telemetry::IS_DEVELOPMENT_BUILD
-                    .then(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../web/dist"));
+                let sources = cfg!(debug_assertions).then(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../web/dist"));
                 installed.into_iter().chain(sources).collect()
             }
         };
