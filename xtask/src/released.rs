@@ -166,14 +166,17 @@ impl Release {
     }
 }
 
-/// Replaces the release's compiler and build profiles by the current ones, so that common dependencies need not be built again.
+/// Replaces the release's compiler, its settings and the build profiles by the current ones, so that common dependencies need not be built again.
 fn share_dependencies(source: &Path, target: &Path) -> Result<()> {
     let profiles = |text: &str| text.find("[profile.").unwrap_or(text.len());
     let manifest = source.join("Cargo.toml");
     let released = fs::read_to_string(&manifest)?;
     let today = fs::read_to_string(checkout::root().join("Cargo.toml"))?;
     fs::write(&manifest, format!("{}{}", &released[..profiles(&released)], &today[profiles(&today)..]))?;
-    fs::copy(checkout::root().join("rust-toolchain.toml"), source.join("rust-toolchain.toml"))?;
+    fs::create_dir_all(source.join(".cargo"))?;
+    for file in ["rust-toolchain.toml", ".cargo/config.toml"] {
+        fs::copy(checkout::root().join(file), source.join(file)).with_context(|| format!("cannot copy {file}"))?;
+    }
     dependencies::copy("debug", target)
 }
 
