@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 
-use crate::checkout;
 use crate::workspace::Workspace;
+use crate::{build, checkout};
 
 /// The packages of the programs. No manifest says that tests depend on them, because tests start them as processes.
 const PROGRAMS: [&str; 4] = ["berth-cli", "berth-controller", "berth-hostd", "berth-lab"];
@@ -78,8 +78,9 @@ fn affected_by<'a>(file: &str, workspace: &'a Workspace) -> BTreeSet<&'a str> {
             None => workspace.members.keys().map(String::as_str).collect(),
         };
     };
-    // xtask builds the images and packages of other tests.
-    if owner == "xtask" && ["src/image", "src/package", "src/released"].iter().any(|start| path.starts_with(start)) {
+    let builds_files_of_tests =
+        owner == "xtask" && ["src/image", "src/package", "src/released"].iter().any(|start| path.starts_with(start));
+    if builds_files_of_tests || owner == build::ALL_FEATURES {
         return workspace.members.keys().map(String::as_str).collect();
     }
     let mut affected = BTreeSet::from([owner]);
@@ -145,7 +146,9 @@ mod tests {
     }
 
     #[test]
-    fn unknown_file_affects_everything() {
-        assert_eq!(affected("Cargo.lock").len(), Workspace::read().unwrap().members.len());
+    fn unknown_file_or_feature_affects_everything() {
+        for file in ["Cargo.lock", "tests/features/Cargo.toml"] {
+            assert_eq!(affected(file).len(), Workspace::read().unwrap().members.len(), "{file}");
+        }
     }
 }

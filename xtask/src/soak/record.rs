@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::part::Part;
 use crate::changes::{self, Changes};
 use crate::checkout;
+use crate::test::rotation;
 use crate::workspace::Workspace;
 
 const FILE: &str = "tests/soaks.toml";
@@ -54,7 +55,8 @@ pub(super) fn print_stale() -> Result<()> {
     println!("{:<14} {:>7}  WHY", "PART", "MINUTES");
     for part in Part::value_variants() {
         let pass = passes.get(&part.name());
-        let changes = pass.and_then(|pass| Changes::since(&pass.commit, &workspace).ok());
+        let files = pass.and_then(|pass| changes::files_since(&pass.commit).ok());
+        let changes = files.map(|files| changes_for_soaks(files, &workspace));
         if let Some(reason) = why_stale(*part, pass, changes.as_ref()) {
             let minutes = pass.map_or_else(|| part.estimated_minutes(), |pass| pass.minutes);
             let mark = if pass.is_some() { "" } else { "~" };
@@ -64,6 +66,12 @@ pub(super) fn print_stale() -> Result<()> {
     }
     println!("{:<14} {total:>7}  without builds; ~ marks an estimate for two CPUs", "all");
     Ok(())
+}
+
+/// Soaks have seeds of their own, so those of `./x test` do not matter.
+fn changes_for_soaks(mut files: Vec<String>, workspace: &Workspace) -> Changes {
+    files.retain(|file| file != rotation::FILE);
+    Changes::of(files, workspace)
 }
 
 /// There are no changes if the checkout lacks the commit of the pass.
@@ -86,14 +94,16 @@ mod tests {
     fn part_is_stale_only_after_a_change_of_its_code() {
         let workspace = Workspace::read().unwrap();
         let pass = Pass { commit: "0123456789".to_owned(), minutes: 3, seed: 1, skipped: Vec::new() };
-        let after =
-            |part, file: &str| why_stale(part, Some(&pass), Some(&Changes::of(vec![file.to_owned()], &workspace)));
+        let after = |part, file: &str| {
+            why_stale(part, Some(&pass), Some(&changes_for_soaks(vec![file.to_owned()], &workspace)))
+        };
         assert_eq!(after(Part::Usage, "model/src/lib.rs").unwrap(), "its code has changed since 01234567");
         assert_eq!(after(Part::Usage, "controller/state/src/lib.rs"), None);
         assert!(after(Part::Failover, "controller/state/src/lib.rs").is_some());
         assert!(after(Part::Kube, "tests/kube-clients/run").is_some());
         for part in Part::value_variants() {
             assert_eq!(after(*part, FILE), None);
+            assert_eq!(after(*part, rotation::FILE), None);
             assert_eq!(after(*part, "docs/glossary.md"), None);
         }
     }

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use crate::checkout;
 
-const FILE: &str = "tests/rotation.toml";
+pub(crate) const FILE: &str = "tests/rotation.toml";
 
 /// A run uses fewer consecutive seeds than this, so the next one repeats none.
 const SEEDS_PER_RUN: u64 = 10_000;
