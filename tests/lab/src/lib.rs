@@ -280,10 +280,18 @@ impl Lab {
         Ok(self.plan.log_path(&self.plan.process(process)?.name))
     }
 
-    /// The last lines of each process's log, for the report of a failed test.
+    /// The last lines of each process's log and of each guest's console, for the report of a failed test.
     pub fn log_tails(&self, lines: usize) -> BTreeMap<String, String> {
         let tail = |name: String| (name.clone(), tool::tail(&self.plan.log_path(&name), lines));
-        self.plan.processes().into_iter().map(|process| tail(process.name)).collect()
+        let mut tails: BTreeMap<_, _> = self.plan.processes().into_iter().map(|process| tail(process.name)).collect();
+        let entries = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+        for host in self.plan.members_of_kind(MemberKind::Host) {
+            for vm_dir in entries(self.plan.member_dir(host).join("consoles")) {
+                let newest = entries(vm_dir.clone()).max();
+                tails.extend(newest.map(|file| (vm_dir.display().to_string(), tool::tail(&file, lines))));
+            }
+        }
+        tails
     }
 
     /// The operator's CLI configuration, for `$BERTH_CONFIG`.

@@ -13,8 +13,9 @@ use crate::{BOOT_TIMEOUT, DOMAIN_CHANGE_TIMEOUT};
 
 /// A shell on port 23, an echo on port 7, and the guest's name on port 80. `tiny` has no DHCPv6 client.
 const USER_DATA: &str = r#"#!/bin/sh
+set -x
 while ! ip -6 addr add "$(nslookup -type=AAAA "$(hostname)" | awk '/^Address: f/ { print $2 }')/64" dev eth0; do sleep 1; done
-while ip -6 addr | grep -q tentative; do usleep 100000; done
+while ip -6 addr | grep tentative; do usleep 300000; done
 nc -ll -p 7 -e cat &
 nc -ll -p 80 -e hostname &
 nc -ll -p 23 -e sh &

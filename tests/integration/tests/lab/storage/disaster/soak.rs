@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 async fn start_s3(world: &World, dir: &Path) -> (Child, String) {
     let identity = json!({ "name": "berth", "credentials": [{ "accessKey": "access", "secretKey": "secret" }], "actions": ["Admin", "Read", "Write", "List"] });
     std::fs::write(dir.join("s3.json"), json!({ "identities": [identity] }).to_string()).unwrap();
-    shell(dir, "mkdir -p s3; command -v weed");
+    shell(dir, "mkdir -p s3; command -v weed || { echo 'install SeaweedFS' >&2; exit 1; }");
     let address = world.lab().member("c1").unwrap().api_address().ip();
     let arguments = format!(
         "server -dir=s3 -ip=127.0.0.1 -master.telemetry=false -master.volumeSizeLimitMB=64 -volume.max=50 -s3 -s3.config=s3.json -s3.ip.bind={address}"
