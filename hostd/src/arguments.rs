@@ -46,4 +46,6 @@ pub enum Command {
     RunUpdate(berth_update::updater::RunUpdate),
     /// Run the helper that sets up Ceph; systemd starts it when it is needed
     Ceph,
+    /// Move other work off the dedicated threads of VMs; systemd starts it when the daemon asks for that
+    Isolate,
 }

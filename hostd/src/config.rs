@@ -86,6 +86,10 @@ pub struct Config {
     /// Number of cores that are reserved for the host. At most half of all cores are reserved. Default 2.
     #[serde(default = "Config::default_host_cores")]
     pub host_cores: u32,
+    /// Whether other services, interrupts and the kernel's work queues are kept off the dedicated threads of VMs, as Berth's
+    /// own processes always are. Needs systemd. Default: `true` on the system image, otherwise `false`.
+    #[serde(default = "Config::default_isolate_threads")]
+    pub isolate_threads: bool,
     /// Number of 2 MiB hugepages on the whole host, which the daemon requests from the kernel when it starts. Default:
     /// the number is not changed.
     #[serde(default)]
@@ -291,6 +295,9 @@ impl Config {
     }
     fn default_sysfs_root() -> PathBuf {
         "/".into()
+    }
+    fn default_isolate_threads() -> bool {
+        berth_update::install::running_version().is_ok()
     }
     const fn default_user_per_vm() -> bool {
         true

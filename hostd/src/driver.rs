@@ -13,6 +13,7 @@ use berth_host::agent::{Agent, Input, LogEvent, Output};
 use berth_host::backend::{Backend, BackendError};
 use berth_host::migration::MigrationEvent;
 use berth_host::session::ConnectionId;
+use berth_host::shared_cpus::ThreadSplit;
 use berth_keeper::protocol::ToKeeper;
 use berth_model::session::{ToController, Trust};
 use berth_model::{Name, Uid, VmUid};
@@ -71,6 +72,7 @@ pub struct Handle {
     input_sender: mpsc::Sender<Input>,
     events: Arc<Notify>,
     placements: watch::Receiver<Arc<Placements>>,
+    thread_split: watch::Receiver<ThreadSplit>,
     storage_jobs: watch::Receiver<BTreeMap<VmUid, Uid>>,
     firmware_vms: watch::Receiver<Arc<PlacedVms>>,
     controllers: watch::Receiver<ControllerInfo>,
@@ -146,6 +148,15 @@ impl Handle {
         self.firmware_vms.clone()
     }
 
+    /// Has no threads until the hardware is known.
+    pub(crate) fn thread_split(&self) -> watch::Receiver<ThreadSplit> {
+        self.thread_split.clone()
+    }
+
+    pub(crate) fn placement_changes(&self) -> watch::Receiver<Arc<Placements>> {
+        self.placements.clone()
+    }
+
     /// The placements of all VMs that should exist on this host.
     pub(crate) fn placements(&self) -> Arc<Placements> {
         Arc::clone(&self.placements.borrow())
@@ -167,6 +178,7 @@ pub struct Driver<B> {
     keeper_messages: watch::Sender<ToKeeper>,
     events: Arc<Notify>,
     placements: watch::Sender<Arc<Placements>>,
+    thread_split: watch::Sender<ThreadSplit>,
     storage_jobs: watch::Sender<BTreeMap<VmUid, Uid>>,
     firmware_vms: watch::Sender<Arc<PlacedVms>>,
     connections: HashMap<ConnectionId, Connection>,
@@ -210,6 +222,7 @@ impl<B: Backend> Driver<B> {
         let (events, pulse) = (Arc::new(Notify::new()), LoopMonitor::default());
         let vms_shut_down = CancellationToken::new();
         let controllers_file = controllers_file.start_writer();
+        let thread_split = watch::Sender::default();
         let storage_jobs = watch::Sender::default();
         let firmware_vms = watch::Sender::default();
         let promises = broadcast::Sender::new(PROMISE_QUEUE_LENGTH);
@@ -217,6 +230,7 @@ impl<B: Backend> Driver<B> {
         let handle = Handle {
             keeper_messages: keeper_messages.subscribe(),
             promises: promises.clone(),
+            thread_split: thread_split.subscribe(),
             storage_jobs: storage_jobs.subscribe(),
             firmware_vms: firmware_vms.subscribe(),
             input_sender: sender.clone(),
@@ -240,6 +254,7 @@ impl<B: Backend> Driver<B> {
             input_sender: sender,
             events,
             placements,
+            thread_split,
             storage_jobs,
             firmware_vms,
             connections: HashMap::new(),
@@ -299,6 +314,9 @@ impl<B: Backend> Driver<B> {
             for output in self.agent.handle(input, now(), entropy) {
                 waiting.extend(self.execute_output(output));
             }
+        }
+        if let Some(split) = self.agent.thread_split().filter(|split| **split != *self.thread_split.borrow()) {
+            self.thread_split.send_replace(split.clone());
         }
         let jobs = self.agent.storage_jobs();
         self.storage_jobs.send_if_modified(|current| std::mem::replace(current, jobs) != *current);

@@ -22,6 +22,7 @@ pub mod driver;
 pub mod facts;
 #[cfg(feature = "sim")]
 pub mod fleet;
+pub mod guarantees;
 pub mod guests;
 mod images;
 pub mod join;

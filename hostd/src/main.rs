@@ -6,6 +6,7 @@ use berth_hostd::arguments::{Arguments, Command, EXIT_INVALID_CONFIG};
 use berth_hostd::config::{Config, ConfigError};
 #[cfg(feature = "sim")]
 use berth_hostd::fleet::{self, Fleet};
+use berth_hostd::guarantees::isolation::helper;
 use berth_hostd::service;
 use berth_hostd::start_error::StartError;
 use berth_hostsys::kvm;
@@ -46,6 +47,7 @@ fn main() -> ExitCode {
         Some(Command::Keeper) => keep(&arguments),
         Some(Command::RunUpdate(update)) => report(update.run("berth-hostd.service")),
         Some(Command::Ceph) => help_with_ceph(&arguments),
+        Some(Command::Isolate) => report(helper::run(&arguments.config).map(|()| String::new())),
         None => {
             berth_hostsys::memory::configure_allocator();
             serve(&arguments)

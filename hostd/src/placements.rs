@@ -1,12 +1,14 @@
-//! Which VMs are placed on this host, for the parts of the daemon that check requests or label metrics.
+//! Which VMs are placed on this host, for the parts of the daemon that work beside the agent.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 
 use berth_host::ledger::LedgerEntry;
+use berth_host::priority::Priority;
 use berth_model::mobility::{MigrationRole, MigrationState};
-use berth_model::session::DesiredNic;
-use berth_model::{Name, Stamp, VmUid};
+use berth_model::session::{DesiredNic, DesiredVm};
+use berth_model::vm::Qos;
+use berth_model::{Bytes, Name, PageSize, Stamp, VmUid};
 
 /// The VMs that should exist on this host.
 pub type Placements = HashMap<VmUid, Placement>;
@@ -24,6 +26,33 @@ pub struct Placement {
     pub addresses: Vec<GuestAddress>,
     /// Whether the guest still runs on the source of its migration, so that a QEMU process here says nothing about it.
     pub is_arriving: bool,
+    pub entitlement: Entitlement,
+}
+
+/// What a VM may claim when the host has too little for all.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Entitlement {
+    pub priority: Priority,
+    /// Guest memory on ordinary pages, and how much of it is booked.
+    pub memory: Bytes,
+    pub booked_memory: Bytes,
+    pub is_burstable: bool,
+    /// Libvirt changes nothing of a domain while it migrates.
+    pub is_migrating: bool,
+}
+
+impl Entitlement {
+    fn of(desired: &DesiredVm) -> Self {
+        let vm = &desired.placed;
+
+        Self {
+            priority: Priority::of(vm),
+            memory: if vm.tuning.pages == PageSize::Small { vm.memory } else { Bytes(0) },
+            booked_memory: vm.resources.ordinary_memory(),
+            is_burstable: vm.performance.qos() == Qos::Burstable,
+            is_migrating: desired.migration.is_some(),
+        }
+    }
 }
 
 impl Placement {
@@ -39,6 +68,7 @@ impl Placement {
                     exclusive_threads: vm.resources.exclusive_threads().count(),
                     addresses: vm.nics.iter().flat_map(GuestAddress::of).collect(),
                     is_arriving: is_arriving(entry),
+                    entitlement: Entitlement::of(desired),
                 })
             }
             LedgerEntry::Absent(_) => None,

@@ -21,6 +21,7 @@ use berth_telemetry::supervisor;
 use berth_telemetry::tasks::Tasks;
 use ipnet::{IpNet, Ipv4Net};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -40,7 +41,7 @@ use crate::metrics::DaemonMetrics;
 use crate::migration::{self, Migrations};
 use crate::paths::Paths;
 use crate::start_error::{StartError, create_dir, directory_error};
-use crate::{facts, images, keeper_link, needed_addresses, neighbours, renewal, storage, watchdog};
+use crate::{facts, guarantees, images, keeper_link, needed_addresses, neighbours, renewal, storage, watchdog};
 
 /// How often a failed query to libvirt or to the hardware is repeated.
 const QUERY_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -106,7 +107,9 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), Star
     tasks.spawn("keeper", keeper_link::run(berth_keeper::protocol::socket_path(&config.keeper_dir()), handle.clone()));
     let firmware = storage::firmware::follower::run(Arc::clone(backend.storage()), handle.firmware_vms(), stop.clone());
     let firmware = berth_telemetry::tasks::spawn_until(&stop, "firmware state", firmware);
-    let watch = watch_libvirt(uri, &backend, &handle);
+    let domain_events = Arc::new(Notify::new());
+    let watch = watch_libvirt(uri, &backend, &handle, Arc::clone(&domain_events));
+    guarantees::spawn(&mut tasks, &config, &backend, &handle, daemon.metrics.clone(), domain_events);
     let (watchdog, watchdog_condition) =
         config.watchdog.as_ref().map(|config| watchdog::arm(config, handle.loop_monitor(), now().wall)).unzip();
     let facts = report_facts(
@@ -227,13 +230,14 @@ fn create_dirs(config: &Config) -> Result<Paths, StartError> {
     Ok(dirs)
 }
 
-fn watch_libvirt(uri: &str, backend: &Arc<HostBackend>, handle: &Handle) -> EventSubscription {
+fn watch_libvirt(uri: &str, backend: &Arc<HostBackend>, handle: &Handle, events: Arc<Notify>) -> EventSubscription {
     let (backend, handle) = (Arc::clone(backend), handle.clone());
     EventSubscription::start(uri, move |event| {
         if event == berth_libvirt::LibvirtEvent::Connected {
             backend.forget_capabilities();
         }
         handle.notify_domain_event();
+        events.notify_one();
     })
 }
 

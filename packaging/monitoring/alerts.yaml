@@ -349,7 +349,7 @@ groups:
           summary: 'VM statistics of host {{ $labels.instance }} are outdated'
           runbook: docs/runbooks/BerthVmFiguresOld.md
       - alert: BerthHostMemoryLow
-        expr: 'berth_host_memory_available_bytes < 512 * 1024 * 1024'
+        expr: 'berth_host_memory_available_bytes < 512 * 1024 * 1024 or berth_host_memory_short == 1'
         for: 5m
         labels:
           severity: critical

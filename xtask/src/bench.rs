@@ -23,7 +23,7 @@ pub(crate) enum Args {
     Host(Options),
     /// Measure VM start time against libvirt alone, the daemon's CPU time, and how fast it detects a crash. Needs root
     VmStart(Options),
-    /// Compare a guest's disk with a disk of one queue, by 4 KiB random reads and writes. Needs root
+    /// Compare disks with raw files and with a disk of one queue, by 4 KiB random reads and writes. Needs root and fio
     Disk(Options),
     /// Compare import, clone and first boot of an image with curl, qemu-img, cp and plain QEMU; in Ceph with `-- --rbd`. Needs root
     Storage(Options),

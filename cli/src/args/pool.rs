@@ -64,6 +64,7 @@ pub(crate) enum Verb {
 }
 
 #[derive(Args, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a switch that a person sets or does not")]
 pub(crate) struct Create {
     /// Name of the pool, a DNS label
     pub(crate) name: String,
@@ -109,7 +110,10 @@ pub(crate) struct Create {
     /// For backups: continue those of another cluster, which can then no longer use the location
     #[arg(long, conflicts_with = "read_only")]
     pub(crate) take_over: bool,
-    /// Limit for the sizes of all disks together, relative to the capacity [default: 400%]
+    /// For directories with disks: give each disk all its space at its first use, which suits databases
+    #[arg(long)]
+    pub(crate) preallocate: bool,
+    /// Limit for the sizes of all disks together, relative to the capacity [default: 400%, or 100% with --preallocate]
     #[arg(long, value_name = "PERCENT", value_parser = parse_overcommit)]
     pub(crate) overcommit: Option<u32>,
     /// Return as soon as the cluster has accepted the request

@@ -120,6 +120,7 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
         key_secret,
         read_only,
         take_over,
+        preallocate,
         overcommit,
         no_wait,
         wait_timeout,
@@ -141,6 +142,7 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
         region,
         secret,
         overcommit_percent: overcommit,
+        preallocate: preallocate.then_some(true),
         witness,
         access,
         key,
@@ -157,6 +159,7 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
     let request = v1::CreatePoolRequest { write, name: name.clone(), spec: Some(spec) };
     let answer = send!(session, &kind, service_client, create_pool, request)?;
     session.print_warnings(&answer.warnings);
+    check_preallocation(preallocate, &answer)?;
     let pool = from_answer(answer)?;
     if no_wait {
         return session.print(&pool, |_| format!("created pool {name}\n"));
@@ -239,4 +242,13 @@ async fn wait_for_hosts(
             .print_warning(&format!("pool {name} is still being read, so not all its backups are listed yet"));
     }
     Ok(pool)
+}
+
+/// A controller of release 0.3 ignores the field.
+pub(crate) fn check_preallocation(is_requested: bool, answer: &v1::PoolAnswer) -> Result<(), Failure> {
+    if !is_requested || answer.pool.as_ref().and_then(|pool| pool.spec.as_ref()).is_some_and(|spec| spec.preallocate) {
+        return Ok(());
+    }
+    Err(Failure::failed("the pool was created, but its controller is too old to preallocate disks")
+        .hint("delete the pool, upgrade the controllers, and run 'berth cluster raise-version'"))
 }

@@ -62,6 +62,7 @@ pub(crate) fn show(pool: &PoolView, style: Style) -> String {
     rows.push(("Shared", yes_or_no(status.shared).into()));
     rows.extend(["Capacity", "Free", "Booked"].into_iter().zip(space(status.space)));
     rows.extend(spec.overcommit_percent.map(|percent| ("Overcommit", format!("{percent}%"))));
+    rows.extend(spec.preallocate.map(|_| ("Allocation", "disks get all their space at their first use".into())));
     rows.extend(spec.witness.clone().map(|device| ("Witness", device)));
     rows.push(("Revision", metadata.revision.to_string()));
     let problems: String = status.hosts.iter().filter(|host| !host.ready).map(|host| problem(host) + "\n").collect();

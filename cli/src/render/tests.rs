@@ -238,8 +238,8 @@ fn running_vm_shows_threads_and_pages() {
       Host:      h1 (uid h0st00000000000000uid), epoch 40
       Since:     2026-11-21T09:14:52.000Z (2m ago)
       vCPUs:     0 on thread 2, 1 on thread 3; exclusive
-      Emulator:  threads 0-1; shared
-      IOThread:  threads 0-1; shared
+      Emulator:  on threads that no pinned VM has, near its memory; shared
+      IOThread:  on threads that no pinned VM has, near its memory; shared
       Memory:    128 pages of 2MiB on node 0; exclusive
       Overhead:  112MiB of ordinary memory
 

@@ -235,9 +235,13 @@ fn placement_section(placement: &PlacementView, vm: &VmView, style: Style) -> St
     } else {
         rows.push(("vCPUs", format!("{}; exclusive", pins.join(", "))));
     }
-    let own = |threads: &str| if is_dedicated(threads, dedicated) { "dedicated" } else { "shared" };
-    rows.push(("Emulator", format!("threads {}; {}", text_or_dash(emulator), own(emulator))));
-    rows.push(("IOThread", format!("threads {}; {}", text_or_dash(iothread), own(iothread))));
+    let place = |threads: &str| match (is_dedicated(threads, dedicated), pins.is_empty()) {
+        (true, _) => format!("threads {threads}; dedicated"),
+        (false, true) => "on the threads of its vCPUs; shared".to_owned(),
+        (false, false) => "on threads that no pinned VM has, near its memory; shared".to_owned(),
+    };
+    rows.push(("Emulator", place(emulator)));
+    rows.push(("IOThread", place(iothread)));
     if !idle.is_empty() {
         rows.push(("Idle", format!("threads {idle}; kept idle for this VM")));
     }

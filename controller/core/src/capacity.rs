@@ -108,6 +108,8 @@ fn closed_reason(host: &Host, capacity: &HostCapacity) -> Option<String> {
         Some(format!("it is {}: it sends no heartbeats", host.liveness))
     } else if host.spec.cordoned {
         Some("it is cordoned".into())
+    } else if host.failed_condition(Host::MEMORY_CONDITION).is_some() {
+        Some("its guests need more memory than is booked for them".into())
     } else {
         capacity.overbooked_reason.as_ref().map(|explanation| format!("it is overbooked: {explanation}"))
     }

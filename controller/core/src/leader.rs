@@ -22,6 +22,7 @@ mod fencing;
 mod guards;
 mod images;
 mod jobs;
+mod memory_relief;
 mod migrations;
 mod placement;
 mod pool_images;
@@ -71,6 +72,7 @@ pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLi
         AnyDuty::new(state_backups::StateBackups::default()),
         AnyDuty::new(pool_images::PoolImages::default()),
         AnyDuty::new(time_checks::TimeChecks::default()),
+        AnyDuty::new(memory_relief::MemoryRelief::default()),
     ]
 }
 

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use berth_model::Uid;
 use berth_model::mobility::{MigrationCause, MigrationMethod};
 use berth_model::placement::Proposal;
+use berth_model::vm::Vm;
+use berth_model::{HostUid, Uid};
 use berth_state::budgets::BudgetTally;
 use berth_state::mobility::MigrationCommand;
 use berth_state::{Body, Cluster};
@@ -31,14 +32,21 @@ impl<'a> ProposalAdmission<'a> {
     /// The request for a migration with this UID, or why the VM stays.
     pub(crate) fn admit(&mut self, proposal: &Proposal, uid: Uid) -> Result<Body, String> {
         let vm = self.view.vms.get(&proposal.vm).ok_or("it no longer exists")?;
+        self.check(vm)?;
+        Ok(self.request(vm, uid, Some(proposal.to), MigrationCause::Rebalance))
+    }
+
+    /// Fails with the reason why the VM stays.
+    pub(crate) fn check(&mut self, vm: &Vm) -> Result<(), String> {
         if self.view.active_migration(vm.uid()).is_some() {
             return Err("it is migrating already".into());
         }
-        if let Some(reason) = berth_planner::migration::obstacle(self.view, vm).or_else(|| self.budgets.objection(vm)) {
-            return Err(reason);
-        }
+        berth_planner::migration::obstacle(self.view, vm).or_else(|| self.budgets.objection(vm)).map_or(Ok(()), Err)
+    }
+
+    /// The request for a VM that has passed [`Self::check`].
+    pub(crate) fn request(&mut self, vm: &Vm, uid: Uid, to: Option<HostUid>, cause: MigrationCause) -> Body {
         self.budgets.disturb(vm);
-        let (method, cause) = (MigrationMethod::Live, MigrationCause::Rebalance);
-        Ok(MigrationCommand::Request { uid, vm: vm.uid(), to: Some(proposal.to), method, cause, priority: None }.into())
+        MigrationCommand::Request { uid, vm: vm.uid(), to, method: MigrationMethod::Live, cause, priority: None }.into()
     }
 }

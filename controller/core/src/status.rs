@@ -19,13 +19,14 @@ pub fn derive_vm_status(view: &Cluster, vm: &Vm) -> VmStatus {
     let mut status = vm_status_on(vm, host.map(AsRef::as_ref));
     status.conditions.extend(view.active_migration(vm.uid()).map(|migration| migrating_condition(view, migration)));
     status.conditions.extend(must_leave_condition(view, vm));
+    status.conditions.extend(host.and_then(|host| isolated_condition(vm, host)));
     status.conditions.extend(protection::condition(view, vm));
     status.conditions.sort_by(|a, b| a.kind.cmp(&b.kind));
     status
 }
 
-/// The status of a VM that is placed on this host, or on none, without the conditions `Migrating`, `MustLeaveHost`
-/// and `Protected`.
+/// The status of a VM that is placed on this host, or on none, without the conditions `Isolated`, `Migrating`,
+/// `MustLeaveHost` and `Protected`.
 pub fn vm_status_on(vm: &Vm, host: Option<&Host>) -> VmStatus {
     let (phase, message) = phase_and_message(vm, host);
     let mut conditions = vec![placed_condition(vm), ready_condition(vm, phase, &message)];
@@ -342,6 +343,26 @@ fn must_leave_condition(view: &Cluster, vm: &Vm) -> Option<Condition> {
     Some(condition("MustLeaveHost", ConditionStatus::True, "Drain", message, drain.meta.created_at))
 }
 
+/// What can disturb the dedicated threads of a pinned VM. None if its host does not tell.
+fn isolated_condition(vm: &Vm, host: &Host) -> Option<Condition> {
+    let assignment = vm.assignment.as_ref().filter(|_| vm.spec.performance.is_pinned())?;
+    let of_host = host.condition(Host::ISOLATION_CONDITION)?;
+    let siblings = host.inventory.topology.siblings_of(&assignment.resources.exclusive_threads().collect());
+    let mut causes = Vec::new();
+    if of_host.status != ConditionStatus::True {
+        causes.push((of_host.reason.as_str(), of_host.message.clone()));
+    }
+    if !siblings.is_empty() {
+        let message =
+            format!("other VMs may use the threads {siblings} of its cores; --smt whole-cores keeps them away");
+        causes.push(("SharedCores", message));
+    }
+    let reason = causes.first().map_or("Alone", |(reason, _)| *reason);
+    let messages: Vec<&str> = causes.iter().map(|(_, message)| message.as_str()).collect();
+    let (status, since) = (ConditionStatus::from_bool(causes.is_empty()), assignment.at.max(of_host.since));
+    Some(condition("Isolated", status, reason, messages.join("; "), since))
+}
+
 fn degraded_condition(vm: &Vm) -> Option<Condition> {
     let observed = vm.observed.as_ref()?;
     (!observed.degraded.is_empty()).then(|| {
@@ -393,9 +414,11 @@ pub fn volume_provenance(view: &Cluster, volume: &Volume) -> Option<Provenance> 
     if volume.storage.provenance.is_some() || is_being_filled {
         return volume.storage.provenance.clone();
     }
-    let kind = &view.pool(volume.storage.pool_name())?.spec.kind;
+    let spec = &view.pool(volume.storage.pool_name())?.spec;
+    let kind = &spec.kind;
     let (method, reason) = match volume.required_image() {
         None => (CopyMethod::Blank, "it was created empty".into()),
+        Some(_) if spec.preallocates => (CopyMethod::FullCopy, "its pool gives each disk space of its own".into()),
         Some(image) if kind.has_overlays() => {
             (CopyMethod::Overlay, format!("it stores only what differs from image {}", image.name))
         }

@@ -112,6 +112,7 @@ fn strip_user_data(vm: &Arc<Vm>) -> Arc<Vm> {
 fn affects_vm_status(before: &Host, after: &Host) -> bool {
     before.liveness != after.liveness
         || before.scan_failure() != after.scan_failure()
+        || before.condition(Host::ISOLATION_CONDITION) != after.condition(Host::ISOLATION_CONDITION)
         || before.meta.name != after.meta.name
         || before.inventory.accelerator != after.inventory.accelerator
 }

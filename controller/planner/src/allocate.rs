@@ -147,7 +147,7 @@ pub(crate) fn allocate(
     for node in &chosen {
         let count = missing.min(node.threads);
         if count > 0 {
-            threads::select_threads(layout, free, node.index, count, demand.smt, &mut taken);
+            threads::select_threads(layout, free, node.index, count, demand, &mut taken);
             by_node.push((*node, count));
             missing -= count;
         }
@@ -172,7 +172,7 @@ pub(crate) fn allocate(
         node_count: u32::try_from(chosen_nodes.len()).unwrap_or(u32::MAX),
         cache_count: taken.cache_count(),
         leftover_cpu: free.shared_cpu.saturating_sub(alone).saturating_sub(shared),
-        resources: build_resources(layout, demand, taken, shared, parts, given),
+        resources: build_resources(layout, free, demand, taken, shared, parts, given),
     })
 }
 
@@ -355,6 +355,7 @@ fn distribute_pages(chosen: &[FreeNumaNode], by_node: &[(FreeNumaNode, u32)], pa
 
 pub(crate) fn build_resources(
     layout: &Layout,
+    free: &FreeResources,
     demand: &Demand<'_>,
     taken: ThreadSelection,
     shared_cpu: u64,
@@ -370,6 +371,9 @@ pub(crate) fn build_resources(
     let dedicated: ThreadSet = dedicated.into_iter().collect();
     let in_order: Vec<ThreadId> = dedicated.iter().collect();
     let for_emulator = usize::from(spec.tuning.dedicated_emulator && !in_order.is_empty());
+    // With less cache for their tables, disks are only slower. That must not keep a VM from migrating or failing over.
+    let spare = free.ordinary_memory.saturating_sub(demand.ordinary_memory(memory.iter().map(|part| part.count).sum()));
+    let overhead = spec.memory_overhead_with_tables().min(demand.overhead.saturating_add(spare));
     Resources {
         vcpus,
         emulator: own(&in_order[..for_emulator]),
@@ -378,7 +382,7 @@ pub(crate) fn build_resources(
         idle: idle.into_iter().collect(),
         shared_cpu,
         memory,
-        overhead: demand.overhead,
+        overhead,
         devices,
     }
 }

@@ -29,6 +29,8 @@ pub enum Refusal {
     NotAlive(&'static str),
     /// An operator has cordoned the host.
     Cordoned,
+    /// The guests of the host need more memory than it has for them.
+    OutOfMemory,
     /// The host reported less capacity than is booked on it.
     Overbooked(String),
     /// The host does not have the image's file, and cannot fetch it from another.
@@ -194,6 +196,7 @@ impl Refusal {
             Self::Awaited => "Awaited",
             Self::NotAlive(_) => "NotAlive",
             Self::Cordoned => "Cordoned",
+            Self::OutOfMemory => "OutOfMemory",
             Self::Overbooked(_) => "Overbooked",
             Self::ImageMissing => "ImageMissing",
             Self::ImageRefused(_) => "ImageRefused",
@@ -253,6 +256,7 @@ impl fmt::Display for Refusal {
             ),
             Self::NotAlive(liveness) => write!(f, "is {liveness}: it sends no heartbeats"),
             Self::Cordoned => write!(f, "is cordoned"),
+            Self::OutOfMemory => write!(f, "has no memory left: its guests need more than is booked for them"),
             Self::Overbooked(reason) => write!(f, "is overbooked: {reason}"),
             Self::ImageMissing => write!(f, "does not have the image's file"),
             Self::ImageRefused(reason) => write!(f, "rejected the image's file: {reason}"),

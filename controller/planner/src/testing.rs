@@ -337,7 +337,7 @@ impl PlacementChecker {
             |part: &berth_model::vm::NodePages| self.free_pages(host, part.node, part.page) >= i128::from(part.count);
         hold(given.memory.iter().all(enough), "too few pages");
         hold(self.free_ordinary_memory(host) >= ordinary_memory(given), "too little ordinary memory");
-        hold(given.overhead == spec.memory_overhead(), "wrong overhead");
+        hold((spec.memory_overhead()..=spec.memory_overhead_with_tables()).contains(&given.overhead), "wrong overhead");
         let all_nodes: BTreeSet<NodeId> = used.iter().map(|thread| thread.node).chain(nodes).collect();
         let single = pinned && spec.tuning.numa == NumaPolicy::Single;
         hold(!single || all_nodes.len() == 1, "more than one NUMA node");

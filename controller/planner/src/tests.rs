@@ -9,13 +9,13 @@ mod migration_shapes;
 mod moves;
 mod rules;
 
-use berth_model::host::{HugepagePool, Liveness, NodeId};
+use berth_model::host::{Host, HugepagePool, Liveness, NodeId};
 use berth_model::image::ImageOnHost;
 use berth_model::session::Report;
 use berth_model::testing::{MachineShape, digest, full_report, host_uid, vm_spec, vm_uid};
 use berth_model::vm::{Firmware, Guest, GuestSupport, Resources, VmSpec};
 use berth_model::{Bytes, HostUid, PageSize, VmUid};
-use berth_state::testing::{World, delete_vm_command, report_host_command};
+use berth_state::testing::{World, delete_vm_command, report_condition_command, report_host_command};
 use berth_state::{Body, Cluster, HostPatch, Precondition};
 
 use crate::{Budget, PlacementResult, Plan, PlannerIndex, QueuePosition, Refusal, permanent_refusal};
@@ -111,6 +111,33 @@ fn host_with_the_image_is_preferred_but_not_required() {
     let waiting = world.add_vm(3, vm_spec(1, Bytes::mib(64)));
     plan_and_apply(&mut world);
     assert_eq!(world.current_vm(waiting).assignment, None, "no host could fetch the image");
+}
+
+#[test]
+fn host_whose_guests_lack_memory_gets_no_vm() {
+    let mut world = World::new();
+    world.add_host(1, MachineShape::with_cores(4).inventory());
+    world.apply_ok(report_condition_command(1, Host::MEMORY_CONDITION, Some(Host::SHORT_OF_MEMORY)));
+    let vm = world.add_vm(1, vm_spec(1, Bytes::mib(64)));
+    assert!(only_refusal(&world.cluster).contains("has no memory left"));
+    world.apply_ok(report_condition_command(1, Host::MEMORY_CONDITION, None));
+    plan_and_apply(&mut world);
+    assert_eq!(host_of(&world, vm), host_uid(1));
+}
+
+#[test]
+fn cache_for_tables_gets_what_the_host_has_left() {
+    let spec = VmSpec { disk_size: Bytes::gib(640), ..vm_spec(1, Bytes::mib(128)) };
+    for (left_mib, booked_mib) in [(1000, 64), (10, 10)] {
+        let mut inventory = MachineShape::with_cores(4).inventory();
+        inventory.memory[0].ordinary = spec.memory_overhead().saturating_add(Bytes::mib(left_mib));
+        let mut world = World::new();
+        world.add_host(1, inventory);
+        let vm = world.add_vm(1, spec.clone());
+        plan_and_apply(&mut world);
+        let booked = world.current_assignment(vm).resources.overhead.saturating_sub(spec.memory_overhead());
+        assert_eq!(booked, Bytes::mib(booked_mib));
+    }
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! Chooses the CPU threads of a pinned VM on one node: few last-level caches first, then completely free cores.
 
 use berth_model::host::ThreadId;
-use berth_model::vm::SmtPolicy;
+use berth_model::vm::{CpuShape, SmtPolicy};
 
+use crate::allocate::Demand;
 use crate::layout::{FreeResources, Layout};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -42,6 +43,24 @@ pub(crate) fn free_threads_by_node(layout: &Layout, free: &FreeResources, smt: S
 
 /// Selects this many threads of a node, which must offer them.
 pub(crate) fn select_threads(
+    layout: &Layout,
+    free: &FreeResources,
+    node: usize,
+    count: u32,
+    demand: &Demand<'_>,
+    taken: &mut ThreadSelection,
+) {
+    // A guest that sees sibling threads needs whole cores more than few caches, at its start and after each migration.
+    let prefers_whole_cores = demand.smt == SmtPolicy::Siblings && demand.spec.tuning.cpu_shape == CpuShape::Host;
+    if prefers_whole_cores && free_threads_by_node(layout, free, SmtPolicy::WholeCores)[node] >= count {
+        select_by_policy(layout, free, node, count, SmtPolicy::WholeCores, taken);
+        taken.idle.clear();
+    } else {
+        select_by_policy(layout, free, node, count, demand.smt, taken);
+    }
+}
+
+fn select_by_policy(
     layout: &Layout,
     free: &FreeResources,
     node: usize,

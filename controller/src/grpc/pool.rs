@@ -28,6 +28,7 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
     let mut spec = v1::StoragePoolSpec {
         kind: kind.name().into(),
         overcommit_percent: pool.spec.overcommit_percent,
+        preallocate: pool.spec.preallocates,
         secret: kind.secret().map(|secret| format!("{}/{}", secret.project, secret.name)).unwrap_or_default(),
         witness_lun: pool.witness_lun.clone().unwrap_or_default(),
         access: pool.backups.access.name().into(),
@@ -211,6 +212,7 @@ impl PoolService for Service {
             schedules,
             monitors,
             user,
+            preallocate,
         } = request.spec.ok_or_else(|| error::missing("spec"))?;
         let backups =
             BackupPoolRequest { access, key, schedules: schedules.into_iter().map(schedule_request).collect() };
@@ -224,6 +226,7 @@ impl PoolService for Service {
             monitors,
             user,
             overcommit_percent,
+            preallocates: preallocate,
         };
         let done = self
             .0

@@ -180,6 +180,18 @@ pub fn report_host_command(number: u32, report: Report) -> Body {
     Body::ReportHost { facts: host_facts(number), report: Box::new(report) }
 }
 
+/// Host number `number` reports one condition, which holds if it has no `failure`, the reason.
+pub fn report_condition_command(number: u32, kind: &str, failure: Option<&str>) -> Body {
+    let condition = berth_model::Condition {
+        kind: kind.into(),
+        status: berth_model::ConditionStatus::from_bool(failure.is_none()),
+        reason: failure.unwrap_or("Works").into(),
+        message: failure.unwrap_or_default().into(),
+        since: testing::NOW,
+    };
+    report_host_command(number, Report { number: 2, conditions: Some(vec![condition]), ..Report::default() })
+}
+
 /// Command that creates a project with a quota.
 pub fn create_project_command(object_name: &str, quota: impl IntoIterator<Item = (QuotaResource, u64)>) -> Body {
     let quota = quota.into_iter().collect();

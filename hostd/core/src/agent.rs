@@ -44,7 +44,7 @@ use crate::migration::{ActionKind, MigrationProgress};
 use crate::plan::{self, HostDesired, HostObserved, HostPlan, Scan};
 use crate::report::HostSnapshot;
 use crate::session::{Effect, Options, Session, SessionEvent};
-use crate::shared_cpus::SharedCpus;
+use crate::shared_cpus::{SharedCpus, ThreadSplit};
 use crate::step::Step;
 
 use host_shutdown::HostShutdown;
@@ -236,6 +236,11 @@ impl Agent {
     /// Where the disks of a VM are; none until a leader has told this daemon.
     pub fn storage(&self, vm: VmUid) -> Option<&VmStorage> {
         self.storage.get(&vm)
+    }
+
+    /// Where the host's own work may run; none while that is being worked out.
+    pub fn thread_split(&self) -> Option<&ThreadSplit> {
+        self.shared_cpus.as_ref().map(SharedCpus::split)
     }
 
     /// Until when no VM of the ledger can be given to another host; none without a valid start lease.

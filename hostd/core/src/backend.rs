@@ -26,7 +26,7 @@ pub struct ObservedDomain {
     pub cpus: u32,
     /// Current memory; meaningless if the domain does not run.
     pub memory: Bytes,
-    /// Allowed threads of a shared-CPU VM, according to the domain's definition.
+    /// Allowed threads according to the domain's definition; none if that names none.
     pub affinity: Option<CpuAffinity>,
     /// Threads of the virtual CPUs of a pinned VM, according to the domain's definition.
     pub pinned_threads: ThreadSet,

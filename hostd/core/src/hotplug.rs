@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_model::vm::DeviceKey;
+use berth_model::vm::{DeviceKey, TableCache};
 use berth_model::{Millis, VmUid};
 
 use crate::clock::BootTime;
@@ -95,6 +95,7 @@ pub(crate) fn next_step(
     observed: &[ObservedDevice],
     history: &HotplugState,
     locations: &DiskLocations,
+    table_cache: TableCache,
     now: BootTime,
 ) -> NextStep {
     // Until then the devices are not settled, which keeps the VM from migrating: the target would get a device that the
@@ -117,7 +118,8 @@ pub(crate) fn next_step(
     }
     let is_present = |device: &&Device| observed.iter().any(|current| current.key() == device.key());
     if let Some(missing) = desired.iter().find(|device| !is_present(device)) {
-        next.step = Some(Step::Plug { vm, device: Box::new(missing.clone()), locations: locations.clone() });
+        next.step =
+            Some(Step::Plug { vm, device: Box::new(missing.clone()), locations: locations.clone(), table_cache });
         return next;
     }
     let is_as_desired =
@@ -169,7 +171,16 @@ mod tests {
         history: &HotplugState,
         seconds: u64,
     ) -> Option<Step> {
-        next_step(vm_uid(1), desired, observed, history, &DiskLocations::new(), seconds_after_boot(seconds)).step
+        next_step(
+            vm_uid(1),
+            desired,
+            observed,
+            history,
+            &DiskLocations::new(),
+            TableCache::COMPLETE,
+            seconds_after_boot(seconds),
+        )
+        .step
     }
 
     #[test]
@@ -177,7 +188,12 @@ mod tests {
         let (one, two) = (disk(1), disk(2));
         let desired = [one.clone(), two.clone()];
         let mut history = HotplugState::default();
-        let plug = Step::Plug { vm: vm_uid(1), device: Box::new(two.clone()), locations: DiskLocations::new() };
+        let plug = Step::Plug {
+            vm: vm_uid(1),
+            device: Box::new(two.clone()),
+            locations: DiskLocations::new(),
+            table_cache: TableCache::COMPLETE,
+        };
         assert_eq!(next_step_at(&desired, &[one.as_observed()], &history, 0), Some(plug));
         let both = [one.as_observed(), two.as_observed()];
         history.applied_settings.insert(two.key(), two.clone());
@@ -197,7 +213,15 @@ mod tests {
             .detaching
             .insert(one.key(), RepeatedRequest { first: seconds_after_boot(0), last: seconds_after_boot(55) });
         assert_eq!(next_step_at(&[], &observed, &history, 56), None);
-        let waits = next_step(vm_uid(1), &[], &observed, &history, &DiskLocations::new(), seconds_after_boot(61));
+        let waits = next_step(
+            vm_uid(1),
+            &[],
+            &observed,
+            &history,
+            &DiskLocations::new(),
+            TableCache::COMPLETE,
+            seconds_after_boot(61),
+        );
         assert_eq!(
             (waits.step, waits.wake_at, waits.overdue_device),
             (None, Some(seconds_after_boot(65)), Some(one.key()))
@@ -211,7 +235,12 @@ mod tests {
     fn attached_nic_is_not_adjusted() {
         let (one, two) = (nic(1), nic(2));
         let history = HotplugState::default();
-        let plug = Step::Plug { vm: vm_uid(1), device: Box::new(two.clone()), locations: DiskLocations::new() };
+        let plug = Step::Plug {
+            vm: vm_uid(1),
+            device: Box::new(two.clone()),
+            locations: DiskLocations::new(),
+            table_cache: TableCache::COMPLETE,
+        };
         assert_eq!(next_step_at(&[one.clone(), two.clone()], &[one.as_observed()], &history, 0), Some(plug));
         assert_eq!(
             next_step_at(&[one.clone(), two.clone()], &[one.as_observed(), two.as_observed()], &history, 0),

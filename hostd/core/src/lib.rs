@@ -5,9 +5,11 @@
 
 pub mod agent;
 pub mod backend;
+pub mod balloons;
 pub mod clock;
 pub mod device;
 pub mod expected_nics;
+pub mod guest_cores;
 pub mod history;
 pub mod hotplug;
 pub mod journal;
@@ -15,6 +17,7 @@ pub mod keeper;
 pub mod ledger;
 pub mod migration;
 pub mod plan;
+pub mod priority;
 pub mod record;
 pub mod report;
 pub mod session;

@@ -49,6 +49,7 @@ use berth_model::{ClusterId, Millis, VmUid};
 use crate::backend::ObservedDomain;
 use crate::clock::{BootTime, Now};
 use crate::device::{Device, devices_of};
+use crate::guest_cores::GuestCores;
 use crate::history::{History, VmProgress};
 use crate::hotplug::{self, NextStep};
 use crate::journal::VmJournal;
@@ -522,7 +523,13 @@ impl VmContext<'_> {
             cpu_shape: desired_vm.placed.tuning.cpu_shape,
             guest: desired_vm.placed.guest.clone(),
             resources: desired_vm.placed.resources.clone(),
-            affinity: self.shared_cpus(inventory).affinity_for(&desired_vm.placed.resources),
+            affinity: self.shared_cpus(inventory).affinity_for_start(&desired_vm.placed.resources),
+            cores: GuestCores::of(
+                desired_vm.placed.tuning.cpu_shape,
+                &desired_vm.placed.resources,
+                &inventory.topology,
+            ),
+            table_cache: desired_vm.placed.table_cache(),
             dns: desired_vm.placed.dns.clone(),
             image: desired_vm.placed.image,
             disk_size: desired_vm.placed.disk_size,
@@ -557,14 +564,15 @@ impl VmContext<'_> {
         self.shared_cpus.get_or_init(|| compute_shared_cpus(self.desired, self.observed.scan, inventory))
     }
 
-    /// Plans steps for a running VM in this order: move shared-CPU VMs off reserved threads, detach and attach devices, add
+    /// Plans steps for a running VM in this order: move it off the threads of other VMs, detach and attach devices, add
     /// CPUs and memory, and check how far the VM runs as requested.
     fn plan_updates(&self, desired_vm: &DesiredVm, observed: &ObservedDomain, plan: &mut HostPlan) {
         let desired = self
             .observed
             .inventory
-            .and_then(|inventory| self.shared_cpus(inventory).affinity_for(&desired_vm.placed.resources));
-        let misplaced = desired.filter(|desired| observed.affinity.as_ref().is_some_and(|current| current != desired));
+            .map(|inventory| self.shared_cpus(inventory).affinity_for(&desired_vm.placed.resources));
+        let misplaced =
+            desired.filter(|desired| observed.affinity.as_ref().is_some_and(|current| desired.differs_from(current)));
         if let Some(affinity) = misplaced {
             plan.steps.push(Step::Repin { vm: desired_vm.placed.vm, affinity });
             return;
@@ -601,8 +609,15 @@ impl VmContext<'_> {
         let locations = self
             .postpone_disk_changes(desired_vm.placed.vm, &mut desired, &mut attached, plan)
             .unwrap_or(&no_locations);
-        let NextStep { step, wake_at, overdue_device } =
-            hotplug::next_step(desired_vm.placed.vm, &desired, &attached, &self.progress.hotplug, locations, self.now);
+        let NextStep { step, wake_at, overdue_device } = hotplug::next_step(
+            desired_vm.placed.vm,
+            &desired,
+            &attached,
+            &self.progress.hotplug,
+            locations,
+            desired_vm.placed.table_cache(),
+            self.now,
+        );
         if let Some(device) = overdue_device {
             let message = format!(
                 "the guest has not released {device} yet; this host repeats the request; to detach it at once, stop \

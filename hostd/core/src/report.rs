@@ -181,7 +181,7 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
         add(format!("runs on the resources of its earlier placement {epoch} until it is restarted"));
     }
     if let Some(reason) = &progress.repin_error {
-        add(format!("its CPUs may still run on threads that are reserved for other VMs: {reason}"));
+        add(format!("it may still run on threads that are reserved for other VMs: {reason}"));
     }
     if let Some(reason) = &progress.cd_error {
         add(format!(

@@ -1,110 +1,215 @@
-//! Selects the CPU threads for shared-CPU VMs: those that are for VMs and reserved for none.
+//! Selects the CPU threads for all work that has no dedicated ones: shared-CPU VMs, QEMU's own threads, and the host itself.
 //!
-//! A thread that is reserved for one VM must not run another one, or the reservation is worthless. The controller books
+//! A thread that is reserved for one VM must run nothing else, or the reservation is worthless. The controller books
 //! only an amount of CPU for shared-CPU VMs, not threads. The host selects the threads from its accepted entries. When
-//! pinned VMs come and go, running shared-CPU VMs are moved ([`crate::step::Step::Repin`]).
+//! pinned VMs come and go, running VMs are moved ([`crate::step::Step::Repin`]), and so is the host's own work.
 
-use berth_model::host::{Inventory, ThreadSet};
+use std::collections::BTreeMap;
+
+use berth_model::host::{Inventory, NodeId, ThreadSet};
 use berth_model::vm::Resources;
 
-/// Allowed CPU threads of a shared-CPU VM.
+/// The CPU threads on which the parts of a VM may run.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CpuAffinity {
-    /// For its virtual CPUs.
-    pub vcpus: ThreadSet,
-    /// For QEMU's own threads and IOThreads.
-    pub qemu_threads: ThreadSet,
+    /// None for a pinned VM.
+    pub vcpus: Option<ThreadSet>,
+    /// For QEMU's own threads, which include those of migrations and of vhost-net.
+    pub emulator: ThreadSet,
+    /// None if each has a dedicated thread. In a scan: if the domain has none.
+    pub iothreads: Option<ThreadSet>,
 }
 
-/// The CPU threads of a host, as far as they matter for shared-CPU VMs.
+impl CpuAffinity {
+    /// Whether a domain that runs with `current` must be moved to get this affinity.
+    pub(crate) fn differs_from(&self, current: &Self) -> bool {
+        // After a restore, a domain can have another template than its entry. Only a restart changes that.
+        if self.vcpus.is_some() != current.vcpus.is_some() {
+            return false;
+        }
+        let iothreads = self.iothreads.as_ref().zip(current.iothreads.as_ref());
+        self.vcpus != current.vcpus
+            || self.emulator != current.emulator
+            || iothreads.is_some_and(|(desired, current)| desired != current)
+    }
+}
+
+/// How the threads of a host are divided between VMs and the host's own work.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ThreadSplit {
+    pub all: ThreadSet,
+    /// Those that a VM has for itself.
+    pub dedicated: ThreadSet,
+    /// All that are neither dedicated nor siblings of those, unless none is left.
+    pub host_work: ThreadSet,
+    /// Number of threads that the host has reserved for itself.
+    pub reserved_count: usize,
+}
+
+/// The CPU threads of a host, as far as they matter for work without dedicated ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SharedCpus {
-    exclusive_threads: ThreadSet,
-    shared_threads: ThreadSet,
+    split: ThreadSplit,
+    /// For the virtual CPUs of shared-CPU VMs.
+    shared_vcpus: ThreadSet,
+    /// For the other threads of these VMs.
+    shared_helpers: ThreadSet,
+    threads_by_node: BTreeMap<NodeId, ThreadSet>,
 }
 
 impl SharedCpus {
-    /// Computes the threads for shared-CPU VMs. `promised` has the resources of every VM that is or may be on this host;
-    /// `in_use` has the threads of the running pinned VMs. After a restore from a backup, these can differ.
+    /// `promised` has the resources of every VM that is or may be on this host; `in_use` has the threads of the running
+    /// pinned VMs. After a restore from a backup, these can differ.
     pub fn new<'a>(
         inventory: &Inventory,
         promised: impl IntoIterator<Item = &'a Resources>,
         in_use: &ThreadSet,
     ) -> Self {
+        let (topology, all) = (&inventory.topology, inventory.topology.all_threads());
         let promised = promised.into_iter().flat_map(Resources::exclusive_threads);
-        let exclusive: ThreadSet = promised.chain(in_use.iter()).collect();
-        let all = || inventory.topology.threads.iter().map(|thread| thread.id);
-        let for_vms = || all().filter(|thread| !inventory.reserve.contains(*thread));
-        let left: ThreadSet = for_vms().filter(|thread| !exclusive.contains(*thread)).collect();
+        let dedicated: ThreadSet = promised.chain(in_use.iter()).collect();
+        let siblings = topology.siblings_of(&dedicated);
+        let (undedicated, for_vms) = (all.without(&dedicated), all.without(&inventory.reserve));
         // A host that was replaced by a smaller machine may have none left. Its VMs keep running, and it is reported as
         // overbooked.
-        let second = || Some(for_vms().collect()).filter(|set: &ThreadSet| !set.is_empty());
-        let threads = Some(left).filter(|set| !set.is_empty()).or_else(second).unwrap_or_else(|| all().collect());
-        Self { exclusive_threads: exclusive, shared_threads: threads }
+        let shared_vcpus = for_vms.without(&dedicated).or(&for_vms).or(&all);
+        let host_work = undedicated.without(&siblings).or(&undedicated).or(&all);
+        Self {
+            shared_helpers: shared_vcpus.without(&siblings).or(&shared_vcpus),
+            shared_vcpus,
+            threads_by_node: topology.nodes().into_iter().map(|node| (node, topology.threads_of_node(node))).collect(),
+            split: ThreadSplit { all, dedicated, host_work, reserved_count: inventory.reserve.len() },
+        }
     }
 
-    /// The threads for a VM with these resources; `None` for a pinned VM.
-    ///
-    /// QEMU's own threads stay on their assigned threads, except for those that are reserved for other VMs. A host that
-    /// reserves no thread for itself has no other place for them.
-    pub fn affinity_for(&self, resources: &Resources) -> Option<CpuAffinity> {
-        if !resources.vcpus.is_empty() {
-            return None;
+    pub const fn split(&self) -> &ThreadSplit {
+        &self.split
+    }
+
+    /// The threads for a running VM with these resources.
+    pub fn affinity_for(&self, resources: &Resources) -> CpuAffinity {
+        if resources.vcpus.is_empty() {
+            let helpers = self.shared_helpers.clone();
+            return CpuAffinity {
+                vcpus: Some(self.shared_vcpus.clone()),
+                iothreads: Some(helpers.clone()),
+                emulator: helpers,
+            };
         }
-        let own: ThreadSet =
-            resources.emulator.iter().filter(|thread| !self.exclusive_threads.contains(*thread)).collect();
-        let helpers = if own.is_empty() { resources.emulator.clone() } else { own };
-        Some(CpuAffinity { vcpus: self.shared_threads.clone(), qemu_threads: helpers })
+        let host_work = &self.split.host_work;
+        let near_memory = ThreadSet::union(self.memory_nodes(resources).cloned()).intersection(host_work);
+        // Distant threads are better than too few.
+        let near_memory =
+            if near_memory.len() < self.split.reserved_count.max(1) { host_work.clone() } else { near_memory };
+        let is_dedicated =
+            |threads: &ThreadSet| !threads.is_empty() && threads.without(&resources.dedicated).is_empty();
+        CpuAffinity {
+            vcpus: None,
+            iothreads: (!is_dedicated(&resources.iothread)).then(|| near_memory.clone()),
+            emulator: if is_dedicated(&resources.emulator) { resources.emulator.clone() } else { near_memory },
+        }
+    }
+
+    /// The threads with which a VM starts. A [`crate::step::Step::Repin`] follows if they differ from [`Self::affinity_for`].
+    ///
+    /// QEMU fills the memory of a pinned VM from the node that it is on. With libvirt before 9.2, it does not start unless its
+    /// own threads may run there. They borrow the threads of the virtual CPUs, which do not run yet.
+    pub(crate) fn affinity_for_start(&self, resources: &Resources) -> CpuAffinity {
+        let mut affinity = self.affinity_for(resources);
+        if affinity.vcpus.is_some() {
+            return affinity;
+        }
+        let own: ThreadSet = resources.exclusive_threads().collect();
+        for node in self.memory_nodes(resources) {
+            if !node.overlaps(&affinity.emulator) {
+                let borrowed = node.intersection(&own).or(&node.intersection(&self.split.host_work)).or(node);
+                affinity.emulator = ThreadSet::union([affinity.emulator, borrowed]);
+            }
+        }
+        affinity
+    }
+
+    /// The threads of each node on which the VM has memory.
+    fn memory_nodes<'a>(&'a self, resources: &'a Resources) -> impl Iterator<Item = &'a ThreadSet> {
+        resources.memory.iter().filter_map(|pages| self.threads_by_node.get(&pages.node))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use berth_model::PageSize;
+    use berth_model::vm::NodePages;
+
     use super::*;
-    use crate::testing::inventory;
+    use crate::testing::{threads, two_node_inventory};
 
-    fn thread_set(text: &str) -> ThreadSet {
-        text.parse().unwrap()
+    fn pinned(vcpus: &str, nodes: &[u32]) -> Resources {
+        let pages = |node: &u32| NodePages { node: NodeId(*node), page: PageSize::Huge2M, count: 1 };
+        let (vcpus, memory) = (threads(vcpus).iter().collect(), nodes.iter().map(pages).collect());
+        Resources { vcpus, memory, emulator: threads("0-1"), iothread: threads("0-1"), ..Resources::default() }
     }
 
-    fn pinned_resources(threads: &str) -> Resources {
-        Resources { vcpus: thread_set(threads).iter().collect(), ..Resources::default() }
-    }
-
-    fn shared_resources(emulator: &str) -> Resources {
-        Resources { emulator: thread_set(emulator), shared_cpu: 1000, ..Resources::default() }
-    }
-
-    fn affinity_texts(promised: &[Resources], resources: &Resources) -> Option<(String, String)> {
-        let affinity = SharedCpus::new(&inventory(), promised, &ThreadSet::default()).affinity_for(resources)?;
-        Some((affinity.vcpus.to_string(), affinity.qemu_threads.to_string()))
+    fn host_with(promised: &[&Resources]) -> SharedCpus {
+        SharedCpus::new(&two_node_inventory(), promised.iter().copied(), &ThreadSet::default())
     }
 
     #[test]
-    fn shared_cpu_vm_avoids_reserved_threads() {
-        let idle = Resources { idle: thread_set("3"), ..Resources::default() };
-        assert_eq!(affinity_texts(&[], &shared_resources("0")), Some(("1-3".into(), "0".into())));
-        assert_eq!(affinity_texts(&[pinned_resources("2")], &shared_resources("0")), Some(("1,3".into(), "0".into())));
+    fn host_work_avoids_dedicated_threads_and_siblings() {
+        assert_eq!(host_with(&[]).split().host_work, threads("0-11"));
+        assert_eq!(host_with(&[&pinned("2-4", &[0])]).split().host_work, threads("0-1,6-11"));
+        assert_eq!(host_with(&[&pinned("0-10", &[0])]).split().host_work, threads("11"), "only a sibling is left");
+        assert_eq!(host_with(&[&pinned("0-11", &[0])]).split().host_work, threads("0-11"));
+    }
+
+    #[test]
+    fn shared_cpu_vm_does_its_io_where_its_cpus_run() {
+        let idle = Resources { idle: threads("11"), ..pinned("10", &[1]) };
+        let affinity = host_with(&[&pinned("2", &[0]), &idle]).affinity_for(&Resources::default());
+        let helpers = threads("4-9");
         assert_eq!(
-            affinity_texts(&[pinned_resources("2"), idle], &shared_resources("0")),
-            Some(("1".into(), "0".into()))
+            affinity,
+            CpuAffinity { vcpus: Some(threads("3-9")), iothreads: Some(helpers.clone()), emulator: helpers }
         );
     }
 
     #[test]
-    fn emulator_threads_avoid_pinned_threads_if_possible() {
-        assert_eq!(
-            affinity_texts(&[pinned_resources("2")], &shared_resources("0-3")),
-            Some(("1,3".into(), "0-1,3".into()))
-        );
-        assert_eq!(
-            affinity_texts(&[pinned_resources("0,1,2,3")], &shared_resources("1")),
-            Some(("1-3".into(), "1".into()))
-        );
+    fn pinned_vm_does_its_io_near_its_memory() {
+        let vm = pinned("6-7", &[1]);
+        let near = threads("8-11");
+        let expected = CpuAffinity { vcpus: None, iothreads: Some(near.clone()), emulator: near };
+        assert_eq!(host_with(&[&vm]).affinity_for(&vm), expected);
+        assert_eq!(host_with(&[&vm]).affinity_for_start(&vm), expected);
     }
 
     #[test]
-    fn pinned_vm_has_no_shared_affinity() {
-        assert_eq!(affinity_texts(&[], &pinned_resources("1")), None);
+    fn vm_on_a_full_node_starts_with_threads_of_that_node() {
+        let vm = pinned("6-7", &[1]);
+        let host = host_with(&[&vm, &pinned("8-11", &[1])]);
+        assert_eq!(host.affinity_for(&vm).emulator, threads("0-5"));
+        assert_eq!(host.affinity_for_start(&vm).emulator, threads("0-7"));
+    }
+
+    #[test]
+    fn iothreads_leave_dedicated_threads_on_a_host_without_reserve() {
+        let vm = Resources {
+            dedicated: threads("4"),
+            emulator: threads("4"),
+            iothread: threads("0-11"),
+            ..pinned("2-3", &[0])
+        };
+        assert_eq!(host_with(&[&vm]).affinity_for(&vm).iothreads, Some(threads("0-1")));
+    }
+
+    #[test]
+    fn dedicated_emulator_borrows_threads_of_the_second_node() {
+        let own = Resources {
+            dedicated: threads("4-5"),
+            emulator: threads("4"),
+            iothread: threads("5"),
+            ..pinned("2-3,6-7", &[0, 1])
+        };
+        let host = host_with(&[&own]);
+        assert_eq!(host.affinity_for(&own), CpuAffinity { vcpus: None, emulator: threads("4"), iothreads: None });
+        assert_eq!(host.affinity_for_start(&own).emulator, threads("4,6-7"));
     }
 }

@@ -8,12 +8,13 @@ use berth_model::image::{ImageRef, Sha256Digest};
 use berth_model::network::{HostNetwork, HostNic};
 use berth_model::session::SeedData;
 use berth_model::storage::DiskLocation;
-use berth_model::vm::{Accelerator, CpuShape, DeviceKey, Guest, GuestDns, Machine, Performance, Resources};
+use berth_model::vm::{Accelerator, CpuShape, DeviceKey, Guest, GuestDns, Machine, Performance, Resources, TableCache};
 use berth_model::volume::Disk;
 use berth_model::{Bytes, ClusterId, Name, PageSize, Stamp, Uid, VmUid, VolumeUid};
 
 use crate::clock::BootTime;
 use crate::device::Device;
+use crate::guest_cores::GuestCores;
 use crate::migration::MigrationAction;
 use crate::shared_cpus::CpuAffinity;
 
@@ -35,7 +36,7 @@ pub struct DomainSpec {
     pub performance: Performance,
     /// Number of queues of each virtio device.
     pub queues: u32,
-    /// IOThreads with a reserved host thread each; with 0, there is one IOThread without a reserved thread.
+    /// IOThreads with a reserved host thread each; with 0, the IOThreads have no reserved threads.
     pub dedicated_iothreads: u32,
     /// CPU topology that the guest sees.
     pub cpu_shape: CpuShape,
@@ -43,8 +44,10 @@ pub struct DomainSpec {
     pub guest: Guest,
     /// The assigned threads, pages and devices.
     pub resources: Resources,
-    /// Allowed threads; only for shared-CPU VMs.
-    pub affinity: Option<CpuAffinity>,
+    /// Allowed threads of the parts that have no dedicated ones.
+    pub affinity: CpuAffinity,
+    pub cores: GuestCores,
+    pub table_cache: TableCache,
     /// How the guest resolves names.
     pub dns: GuestDns,
     /// Base image of the disk.
@@ -111,14 +114,14 @@ pub enum Step {
     /// Stop the domain at once. Planned when the grace period after [`Step::Shutdown`] is over or there is none, for a
     /// deletion, and after a kernel panic of the guest.
     ForceOff(VmUid),
-    /// Move a running shared-CPU VM to other threads. Planned when pinned VMs came or went.
+    /// Move the parts of a running VM that have no dedicated threads. Planned when pinned VMs came or went.
     Repin { vm: VmUid, affinity: CpuAffinity },
     /// Compare a running VM with its definition, and remember the differences. A start includes this. Planned when it was
     /// missed because the daemon died during the start or QEMU did not answer.
     ReadBack(VmUid),
     /// Attach a device to a running VM, and first create its file or tap. Planned when the entry has a device that the
     /// domain lacks.
-    Plug { vm: VmUid, device: Box<Device>, locations: DiskLocations },
+    Plug { vm: VmUid, device: Box<Device>, locations: DiskLocations, table_cache: TableCache },
     /// Ask the guest to release a device, which is gone when the domain no longer shows it. Planned when the domain has a
     /// device that the entry lacks, and repeated until the guest releases it.
     Unplug { vm: VmUid, device: DeviceKey },

@@ -48,6 +48,19 @@ pub(crate) fn image() -> Sha256Digest {
     Sha256Digest([7; 32])
 }
 
+pub(crate) fn threads(list: &str) -> berth_model::host::ThreadSet {
+    list.parse().unwrap()
+}
+
+/// Two nodes with the threads 0-5 and 6-11. Consecutive threads are siblings, and the first core is reserved.
+pub(crate) fn two_node_inventory() -> Inventory {
+    use berth_model::host::{CoreId, Thread, Topology};
+
+    let thread =
+        |id| Thread { id: ThreadId(id), core: CoreId(id / 2), socket: id / 6, node: NodeId(id / 6), cache: id / 6 };
+    Inventory { topology: Topology { threads: (0..12).map(thread).collect() }, reserve: threads("0-1"), ..inventory() }
+}
+
 pub(crate) fn identity() -> Identity {
     Identity {
         name: "h1".parse().unwrap(),

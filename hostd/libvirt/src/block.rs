@@ -41,6 +41,8 @@ pub struct LiveDisk {
     pub mirror: Option<PathBuf>,
     /// Whether that mirror has copied everything once.
     pub is_mirror_ready: bool,
+    /// Size of the cache for its tables; 0 for QEMU's default.
+    table_cache: Bytes,
     /// Name of its device in QEMU; may be empty while the domain receives a migration.
     alias: String,
 }
@@ -119,10 +121,11 @@ impl LibvirtBackend {
         target_size: Bytes,
         is_shallow: bool,
     ) -> Result<(), BackendError> {
-        let name = disk.name.clone();
+        let (name, tables) = (disk.name.clone(), disk.table_cache);
         self.run_on_disks(vm, "copying a disk of", move |domain| {
             let size = domain.get_block_info(&name, 0)?.capacity;
-            let xml = disk::mirror_target(&target, (size < target_size.0).then_some(size)).map_err(unexpected)?;
+            let xml =
+                disk::mirror_target(&target, (size < target_size.0).then_some(size), tables).map_err(unexpected)?;
             // With synchronous writes, a mirror catches up with any guest.
             let flags = sys::VIR_DOMAIN_BLOCK_COPY_REUSE_EXT
                 | sys::VIR_DOMAIN_BLOCK_COPY_TRANSIENT_JOB
@@ -194,6 +197,7 @@ fn parse_disk(disk: Node<'_, '_>) -> Option<LiveDisk> {
         _ => DiskKind::Qcow2File,
     };
     let mirror = child(disk, "mirror");
+    let cache = child(disk, "driver").and_then(|driver| child(child(driver, disk::TABLE_CACHE)?, "max_size"));
     let alias = child(disk, "alias").and_then(|alias| alias.attribute("name"));
     let serial = child(disk, "serial").and_then(|serial| serial.text());
     Some(LiveDisk {
@@ -205,6 +209,7 @@ fn parse_disk(disk: Node<'_, '_>) -> Option<LiveDisk> {
         is_read_only: child(disk, "readonly").is_some(),
         mirror: mirror.and_then(path_of),
         is_mirror_ready: mirror.is_some_and(|mirror| mirror.attribute("ready") == Some("yes")),
+        table_cache: Bytes(cache.and_then(|size| size.text()?.parse().ok()).unwrap_or(0)),
         alias: alias.unwrap_or_default().into(),
     })
 }

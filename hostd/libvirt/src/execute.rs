@@ -190,18 +190,22 @@ impl LibvirtBackend {
         })
     }
 
-    /// Moves a running shared-CPU VM to other CPU threads, now and after its next start. Does nothing if the VM is not
-    /// running or does not exist.
+    /// Moves a running VM to other CPU threads, now and after its next start. Does nothing if the VM is not running or does
+    /// not exist.
     pub fn repin(&self, vm: VmUid, affinity: &CpuAffinity) -> Result<(), BackendError> {
-        let (vcpus, mut helpers) = (encode_cpu_map(&affinity.vcpus), encode_cpu_map(&affinity.qemu_threads));
+        let CpuAffinity { vcpus, emulator, iothreads } = affinity.clone();
         self.run_on_domain(vm, "RepinFailed", "changing the CPU threads of", move |domain| -> Result<(), Error> {
             let flags = sys::VIR_DOMAIN_AFFECT_LIVE | sys::VIR_DOMAIN_AFFECT_CONFIG;
-            for vcpu in 0..domain.get_vcpus_flags(0)? {
-                domain.pin_vcpu_flags(vcpu, &vcpus, flags)?;
+            if let Some(threads) = vcpus.as_ref().map(encode_cpu_map) {
+                for vcpu in 0..domain.get_vcpus_flags(0)? {
+                    domain.pin_vcpu_flags(vcpu, &threads, flags)?;
+                }
             }
-            domain.pin_emulator(&helpers, flags)?;
-            for (iothread, _) in ffi::iothread_pins(domain)? {
-                ffi::pin_iothread(domain, iothread, &mut helpers, flags)?;
+            domain.pin_emulator(&encode_cpu_map(&emulator), flags)?;
+            if let Some(mut threads) = iothreads.as_ref().map(encode_cpu_map) {
+                for (iothread, _) in ffi::iothread_pins(domain)? {
+                    ffi::pin_iothread(domain, iothread, &mut threads, flags)?;
+                }
             }
             Ok(())
         })

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_host::backend::BackendError;
 use berth_host::device::Device;
 use berth_model::network::HostNic;
-use berth_model::vm::{DeviceKey, NicModel};
+use berth_model::vm::{DeviceKey, NicModel, TableCache};
 use berth_model::volume::{Disk, DiskBus};
 use berth_model::{Bytes, VmUid};
 use roxmltree::{Document, Node};
@@ -118,7 +118,7 @@ impl LiveAndConfig {
 #[derive(Clone, Debug)]
 pub enum HotplugDevice {
     /// A volume and its file.
-    Disk(Disk, VolumeFile),
+    Disk(Disk, VolumeFile, TableCache),
     /// A NIC and its tap device.
     Nic(HostNic, NicModel, TapDevices),
 }
@@ -128,7 +128,7 @@ impl LibvirtBackend {
     pub fn plug(&self, vm: VmUid, plug: HotplugDevice, capabilities: &Capabilities) -> Result<(), BackendError> {
         let capabilities = capabilities.clone();
         self.run_on_domain(vm, "PlugFailed", "attaching a device to", move |domain| match &plug {
-            HotplugDevice::Disk(disk, file) => plug_disk(domain, disk, file, &capabilities),
+            HotplugDevice::Disk(disk, file, table_cache) => plug_disk(domain, disk, file, *table_cache, &capabilities),
             HotplugDevice::Nic(nic, model, taps) => {
                 let (both, alias) = (LiveAndConfig::of(domain)?, nic::alias(nic.address.mac));
                 let slot = both.bridge_slot_for(&alias);
@@ -261,6 +261,7 @@ fn plug_disk(
     domain: &Domain,
     disk: &Disk,
     file: &VolumeFile,
+    table_cache: TableCache,
     capabilities: &Capabilities,
 ) -> Result<(), DomainAccessError> {
     if disk.bus == DiskBus::Scsi {
@@ -276,7 +277,7 @@ fn plug_disk(
     let count = u32::try_from(both.live.disks.len()).unwrap_or(0);
     let iothread = count.checked_rem(both.live.iothreads).map_or(0, |at| at + 1);
     let on_bridge = both.bridge_slot_for(&alias).filter(|_| disk.bus == DiskBus::Virtio);
-    let slot = DiskSlot { target: &target, iothread, cpus: both.live.cpus, on_bridge };
+    let slot = DiskSlot { target: &target, iothread, cpus: both.live.cpus, on_bridge, table_cache };
     let element = disk::volume_disk(disk, file, capabilities, slot)
         .map_err(|error| DomainAccessError::Unexpected(error.to_string()))?;
     both.attach(domain, &alias, &element)

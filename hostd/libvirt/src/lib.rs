@@ -27,6 +27,7 @@ pub mod metadata;
 pub mod migration;
 mod overlay;
 pub mod scan;
+mod shares;
 pub mod stats;
 mod user;
 pub mod verify;

@@ -43,8 +43,7 @@ pub struct OwnDomain {
     pub cpus: u32,
     /// Current memory, including memory that was added while the VM was running.
     pub memory: Bytes,
-    /// CPU threads on which a shared-CPU VM may run; `None` for a pinned VM.
-    pub affinity: Option<CpuAffinity>,
+    pub affinity: CpuAffinity,
     /// CPU threads of the vCPUs of a pinned VM.
     pub pinned_threads: ThreadSet,
     /// Devices that can be detached, in ascending order.
@@ -96,7 +95,7 @@ pub fn read_domain(cluster: ClusterId, xml: &str) -> DomainOwnership {
         machine: read_machine(domain),
         cpus,
         memory,
-        pinned_threads: if affinity.is_none() { read_pinned_threads(domain) } else { ThreadSet::default() },
+        pinned_threads: if affinity.vcpus.is_none() { read_pinned_threads(domain) } else { ThreadSet::default() },
         affinity,
         devices,
         cds: cd_drives(domain).map(|(_, drive)| read_cd(drive)).collect(),
@@ -159,16 +158,23 @@ fn read_devices(domain: Node<'_, '_>) -> Vec<ObservedDevice> {
     devices
 }
 
+fn read_affinity(domain: Node<'_, '_>, cpus: u32) -> CpuAffinity {
+    let iothreads = ThreadSet::union(read_pins(domain, "iothreadpin"));
+    CpuAffinity {
+        vcpus: read_shared_vcpus(domain, cpus),
+        emulator: ThreadSet::union(read_pins(domain, "emulatorpin")),
+        iothreads: (!iothreads.is_empty()).then_some(iothreads),
+    }
+}
+
 /// CPU threads on which a shared-CPU VM may run. Its definition has one set of threads for all vCPUs; pinning entries
 /// exist if it was moved later. vCPUs that were added since then use the set of the definition until the VM is moved
 /// again.
-fn read_affinity(domain: Node<'_, '_>, cpus: u32) -> Option<CpuAffinity> {
+fn read_shared_vcpus(domain: Node<'_, '_>, cpus: u32) -> Option<ThreadSet> {
     let defined = read_cpu_set(metadata::child(domain, "vcpu")?)?;
     let is_partly_pinned = read_pins(domain, "vcpupin").count() < cpus as usize;
     let others = if is_partly_pinned { defined } else { ThreadSet::default() };
-    let vcpus = ThreadSet::union(read_pins(domain, "vcpupin").chain([others]));
-    let helpers = ThreadSet::union(read_pins(domain, "emulatorpin").chain(read_pins(domain, "iothreadpin")));
-    Some(CpuAffinity { vcpus, qemu_threads: helpers })
+    Some(ThreadSet::union(read_pins(domain, "vcpupin").chain([others])))
 }
 
 fn read_pinned_threads(domain: Node<'_, '_>) -> ThreadSet {
@@ -273,7 +279,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 state_since: None,
                 cpus,
                 memory,
-                affinity,
+                affinity: Some(affinity),
                 pinned_threads,
                 devices,
                 cds,
@@ -310,7 +316,7 @@ mod tests {
         let read = read_domain("lab".parse().unwrap(), &rendered_xml());
         let DomainOwnership::Own(own) = read else { panic!("{read:?}") };
         assert_eq!(own.stored_metadata.metadata, testing::domain_metadata());
-        assert_eq!((own.accelerator, own.affinity), (Accelerator::Tcg, None));
+        assert_eq!((own.accelerator, own.affinity.vcpus), (Accelerator::Tcg, None));
         assert_eq!(own.machine, Machine { machine_type: Some("pc-q35-10.0".into()), cpu: CpuModel::Host });
     }
 
@@ -326,7 +332,7 @@ mod tests {
         assert_eq!(affinity(&xml), spec.affinity);
         let pin = "<vcpupin vcpu='0' cpuset='5-6'/>";
         let moved = xml.replace("<cputune>", &format!("<cputune>{}", pin.repeat(4)));
-        assert_eq!(affinity(&moved).unwrap().vcpus.to_string(), "5-6");
+        assert_eq!(affinity(&moved).vcpus.unwrap().to_string(), "5-6");
     }
 
     #[test]

@@ -14,6 +14,7 @@ use roxmltree::{Document, Node};
 
 use crate::inspect::{DiskFacts, DomainFacts, NicFacts};
 use crate::metadata::child;
+use crate::xml::cpu::QEMU_ARGUMENTS;
 
 /// Compares `facts` with `definition`, the domain's XML. Returns one sentence per difference.
 pub fn find_differences(definition: &str, facts: &DomainFacts) -> Result<Vec<String>, roxmltree::Error> {
@@ -96,7 +97,7 @@ fn compare_cpus(domain: Node<'_, '_>, facts: &DomainFacts, found: &mut Differenc
         );
     }
     let hint = child(domain, "features").and_then(|features| child(features, "kvm"));
-    let hint = hint.and_then(|kvm| child(kvm, "hint-dedicated")).is_some();
+    let hint = hint.and_then(|kvm| child(kvm, "hint-dedicated")).or_else(|| child(domain, QEMU_ARGUMENTS)).is_some();
     found.compare("The KVM hint for dedicated CPUs", &hint, &facts.cpu.hint_dedicated);
 }
 
@@ -223,15 +224,13 @@ mod tests {
 
     /// The facts of a VM that runs exactly as specified.
     fn expected_facts(spec: &DomainSpec) -> DomainFacts {
-        let pins: Vec<ThreadSet> = match &spec.affinity {
-            Some(affinity) => vec![affinity.vcpus.clone(); spec.cpus as usize],
+        let pins: Vec<ThreadSet> = match &spec.affinity.vcpus {
+            Some(threads) => vec![threads.clone(); spec.cpus as usize],
             None => spec.resources.vcpus.iter().map(|thread| [*thread].into_iter().collect()).collect(),
         };
-        let (emulator, iothread) = match &spec.affinity {
-            Some(affinity) => (affinity.qemu_threads.clone(), affinity.qemu_threads.clone()),
-            None => (spec.resources.emulator.clone(), spec.resources.iothread.clone()),
-        };
-        let dense = spec.affinity.is_some();
+        let (emulator, iothread) =
+            (spec.affinity.emulator.clone(), spec.affinity.iothreads.clone().unwrap_or_default());
+        let dense = spec.affinity.vcpus.is_some();
         let part = |node: u32, size| MemoryFacts {
             name: format!("ram-node{node}"),
             size,
@@ -260,7 +259,7 @@ mod tests {
                 allowed_threads: pins,
             },
             emulator_affinity: emulator,
-            iothread_affinity: vec![(1, iothread)],
+            iothread_affinity: (1..=spec.cpus.div_ceil(4)).map(|id| (id, iothread.clone())).collect(),
             disks: vec![disk(&files.disk, true), disk(files.seed.as_deref().unwrap(), false)],
             nics: Vec::new(),
             memory: if dense {
@@ -316,7 +315,7 @@ mod tests {
             ("CPU thread IDs of vCPU 7 in the kernel", Box::new(move |facts| facts.cpu.allowed_threads[7] = other())),
             ("CPU thread IDs of the emulator", Box::new(move |facts| facts.emulator_affinity = other())),
             ("CPU thread IDs of IOThread 1", Box::new(move |facts| facts.iothread_affinity[0].1 = other())),
-            ("QEMU has no IOThread 1", Box::new(|facts| facts.iothread_affinity.clear())),
+            ("QEMU has no IOThread 2", Box::new(|facts| facts.iothread_affinity.truncate(1))),
             ("Queues of disk vda", Box::new(|facts| facts.disks[0].queues = Some(1))),
             ("IOThreads of disk vda", Box::new(|facts| facts.disks[0].iothread = None)),
             ("Direct I/O of disk vda", Box::new(|facts| facts.disks[0].direct_io = false)),

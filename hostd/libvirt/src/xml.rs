@@ -7,12 +7,13 @@
 //! feature, it is omitted and described in a sentence ([`RenderedDomain::degraded`]), which is stored in the domain's metadata
 //! and so survives a restart of the daemon.
 //!
-//! `xml/guest.rs` renders firmware, TPM, CDs, seed and Hyper-V enlightenments.
+//! `xml/cpu.rs` renders CPU model, topology and pinning; `xml/guest.rs` firmware, TPM, CDs, seed and Hyper-V enlightenments.
 //!
 //! Deliberately absent: `<locked/>` (hugepages are never swapped, and the limit that it needs cannot always be set), a
 //! balloon for pinned VMs (it cannot return hugepages), USB and a tablet unless requested (their polling costs CPU
 //! time), libvirt's own networks.
 
+pub(crate) mod cpu;
 pub mod disk;
 pub(crate) mod guest;
 mod hardware;
@@ -23,10 +24,7 @@ use std::path::{Path, PathBuf};
 
 use berth_host::step::DomainSpec;
 use berth_model::host::{NodeId, PciAddress};
-use berth_model::vm::{
-    Accelerator, CpuModel, CpuShape, Firmware, GuestSupport, Machine, MachineSupport, NodePages, Performance, Tuning,
-    VideoModel,
-};
+use berth_model::vm::{CpuModel, GuestSupport, Machine, MachineSupport, NodePages, Performance, Tuning, VideoModel};
 use berth_model::volume::DiskBus;
 use berth_model::{Bytes, PageSize};
 
@@ -76,6 +74,7 @@ pub struct VmFiles {
     pub base_image: Option<BaseImage>,
     /// How the disk is read and written.
     pub io_support: HostIoSupport,
+    pub is_preallocated: bool,
     /// Files of the VM's volumes, in the order of the specification.
     pub volumes: Vec<VolumeFile>,
     /// File of the UEFI variables, if the VM uses UEFI. libvirt creates it at the first start.
@@ -97,6 +96,19 @@ pub struct VmFiles {
     pub qemu_user: Option<QemuUser>,
     /// As recorded with the VM's own disk.
     pub spare_slots: SpareSlots,
+}
+
+impl VmFiles {
+    fn boot_disk(&self) -> VolumeFile {
+        VolumeFile {
+            path: self.disk.clone(),
+            base_image: self.base_image.clone(),
+            kind: self.disk_kind.clone(),
+            sector_size: self.sector_size,
+            io_support: self.io_support,
+            is_preallocated: self.is_preallocated,
+        }
+    }
 }
 
 /// The rendered XML of a domain.
@@ -173,7 +185,7 @@ pub(crate) fn domain(
     }
     let mut degraded = Vec::new();
     let cells = guest_numa_cells(spec, capabilities);
-    let cpu = cpu(spec, &cells, capabilities, &mut degraded);
+    let cpu = cpu::cpu(spec, &cells, capabilities, &mut degraded);
     let iothreads = Iothreads::of(spec, capabilities, &mut degraded);
     let devices = devices(spec, files, capabilities, &iothreads, &mut degraded)?;
     let marked = StoredMetadata { metadata: spec.metadata.clone(), degraded, differences: None };
@@ -191,10 +203,10 @@ pub(crate) fn domain(
         .children(numa_tune(&cells, capabilities))
         .child(vcpus(spec))
         .children((iothreads.count > 0).then(|| Element::with_text("iothreads", iothreads.count)))
-        .child(cpu_tune(spec, &iothreads))
+        .child(cpu::pinning(spec, &iothreads))
         .children(guest::ignition(spec, files)?)
         .child(guest::os(spec, files, capabilities)?)
-        .child(features(spec, capabilities))
+        .child(cpu::features(spec, capabilities))
         .child(cpu)
         .child(guest::clock(spec, capabilities))
         .child(Element::with_text("on_poweroff", "destroy"))
@@ -207,7 +219,8 @@ pub(crate) fn domain(
                 .child(Element::new("suspend-to-disk").attr("enabled", "no")),
         )
         .child(devices)
-        .children(files.qemu_user.map(QemuUser::to_seclabel));
+        .children(files.qemu_user.map(QemuUser::to_seclabel))
+        .children(cpu::polling_arguments(spec, cpu::is_passthrough(spec, capabilities)));
     Ok((domain, marked.degraded))
 }
 
@@ -237,14 +250,15 @@ fn validate_spec(spec: &DomainSpec) -> Result<(), RenderError> {
         let pages = Bytes(u64::try_from(sum).unwrap_or(u64::MAX));
         return Err(RenderError::PageSumMismatch { memory: spec.memory, pages });
     }
-    if affinity != spec.affinity.as_ref().is_some_and(|affinity| !affinity.vcpus.is_empty()) {
+    if affinity != spec.affinity.vcpus.as_ref().is_some_and(|threads| !threads.is_empty()) {
         return Err(RenderError::AffinityMismatch(resources.vcpus.len()));
     }
     let iothreads = spec.dedicated_iothreads;
     if !affinity && iothreads > 0 && resources.iothread.len() != iothreads as usize {
         return Err(RenderError::IothreadCount { iothreads, threads: resources.iothread.len() });
     }
-    for (what, threads) in [("emulator", &resources.emulator), ("IOThread", &resources.iothread)] {
+    let iothread = spec.affinity.iothreads.as_ref().unwrap_or(&resources.iothread);
+    for (what, threads) in [("emulator", &spec.affinity.emulator), ("IOThread", iothread)] {
         if threads.is_empty() {
             return Err(RenderError::NoThreads(what));
         }
@@ -288,6 +302,11 @@ fn guest_numa_cells(spec: &DomainSpec, capabilities: &Capabilities) -> Vec<Guest
     cells
 }
 
+/// An IOThread serves about as many requests as this number of virtual CPUs can submit.
+const VCPUS_PER_IOTHREAD: u32 = 4;
+/// Few VMs have more busy disks.
+const MAX_SHARED_IOTHREADS: u32 = 8;
+
 /// The IOThreads of a domain.
 struct Iothreads {
     /// Total number; 0 if QEMU does not support IOThreads.
@@ -308,7 +327,11 @@ impl Iothreads {
             let count = u32::try_from(volumes + 1).unwrap_or(u32::MAX).min(Tuning::MAX_IOTHREADS);
             return Self { count, for_main_disk: 1 };
         }
-        let count = spec.dedicated_iothreads.max(1);
+        if spec.dedicated_iothreads == 0 {
+            // Disks take turns on them. Unless that is requested, one disk does not get several: QEMU's drivers have had races.
+            return Self { count: spec.cpus.div_ceil(VCPUS_PER_IOTHREAD).min(MAX_SHARED_IOTHREADS), for_main_disk: 1 };
+        }
+        let count = spec.dedicated_iothreads;
         let useful = if features.queues { count.min(spec.queues) } else { 1 };
         if useful > 1 && !features.virtqueue_mapping {
             degraded.push(format!(
@@ -344,8 +367,8 @@ fn vcpus(spec: &DomainSpec) -> Element {
         "current",
         spec.cpus,
     );
-    match &spec.affinity {
-        Some(affinity) => element.attr("cpuset", &affinity.vcpus),
+    match &spec.affinity.vcpus {
+        Some(threads) => element.attr("cpuset", threads),
         None => element,
     }
 }
@@ -383,116 +406,6 @@ fn numa_tune(cells: &[GuestNumaCell], capabilities: &Capabilities) -> Option<Ele
         Element::new("memnode").attr("cellid", at).attr("mode", "strict").attr("nodeset", cell.host_node)
     });
     Some(Element::new("numatune").child(whole).children(by_cell))
-}
-
-fn cpu_tune(spec: &DomainSpec, iothreads: &Iothreads) -> Element {
-    let resources = &spec.resources;
-    let (emulator, helpers) = match &spec.affinity {
-        Some(affinity) => (&affinity.qemu_threads, &affinity.qemu_threads),
-        None => (&resources.emulator, &resources.iothread),
-    };
-    // Dedicated IOThreads get one CPU thread each; otherwise all use the same set.
-    let own: Vec<_> = if spec.affinity.is_none() && spec.dedicated_iothreads > 0 {
-        helpers.iter().map(|thread| thread.to_string()).collect()
-    } else {
-        Vec::new()
-    };
-    let iothreads = (0..iothreads.count).map(|at| {
-        let set = own.get(at as usize).cloned().unwrap_or_else(|| helpers.to_string());
-        Element::new("iothreadpin").attr("iothread", at + 1).attr("cpuset", set)
-    });
-    let vcpus = resources
-        .vcpus
-        .iter()
-        .enumerate()
-        .map(|(vcpu, thread)| Element::new("vcpupin").attr("vcpu", vcpu).attr("cpuset", thread));
-    Element::new("cputune")
-        .children(vcpus)
-        .child(Element::new("emulatorpin").attr("cpuset", emulator))
-        .children(iothreads)
-        .children(hardware::realtime_scheduling(spec))
-}
-
-fn features(spec: &DomainSpec, capabilities: &Capabilities) -> Element {
-    // Paravirtual spinlocks do not help a guest with dedicated CPU threads. QEMU accepts the hint only with
-    // host-passthrough.
-    let dedicated = Element::new("kvm").child(Element::new("hint-dedicated").attr("state", "on"));
-    let is_passthrough =
-        spec.accelerator == Accelerator::Kvm && capabilities.cpu_host_passthrough && spec.machine.cpu == CpuModel::Host;
-    let owns_threads = is_passthrough && !spec.resources.vcpus.is_empty();
-    Element::new("features")
-        .child(Element::new("acpi"))
-        .child(Element::new("apic"))
-        .children(owns_threads.then_some(dedicated))
-        .children(guest::hyperv(spec, capabilities))
-        .children((spec.guest.firmware == Firmware::SecureBoot).then(|| Element::new("smm").attr("state", "on")))
-        .child(Element::new("vmport").attr("state", "off"))
-}
-
-fn host_cpu(accelerator: Accelerator, capabilities: &Capabilities, degraded: &mut Vec<String>) -> Element {
-    match accelerator {
-        Accelerator::Kvm if capabilities.cpu_host_passthrough => {
-            Element::new("cpu").attr("mode", "host-passthrough").attr("check", "none").attr("migratable", "on")
-        }
-        Accelerator::Kvm => {
-            degraded.push(
-                "The guest gets a CPU model similar to the host's CPU: libvirt does not support host-passthrough here."
-                    .to_owned(),
-            );
-            Element::new("cpu").attr("mode", "host-model")
-        }
-        Accelerator::Tcg if capabilities.cpu_mode_maximum => Element::new("cpu").attr("mode", "maximum"),
-        Accelerator::Tcg => Element::new("cpu")
-            .attr("mode", "custom")
-            .attr("match", "exact")
-            .child(Element::with_text("model", "qemu64").attr("fallback", "forbid")),
-    }
-}
-
-/// Libvirt's own check is off, because QEMU has said that the model is usable. A migration checks every feature.
-fn named_cpu(model: &str, max_memory: Bytes) -> Element {
-    /// The width of physical addresses in every named model.
-    const DEFAULT_ADDRESS_BITS: u32 = 40;
-    // Devices and memory slots get as many addresses as the memory.
-    let bits = max_memory.0.next_power_of_two().trailing_zeros() + 1;
-    let addresses = Element::new("maxphysaddr").attr("mode", "emulate").attr("bits", bits);
-    Element::new("cpu")
-        .attr("mode", "custom")
-        .attr("match", "exact")
-        .attr("check", "none")
-        .child(Element::with_text("model", model).attr("fallback", "forbid"))
-        .children((bits > DEFAULT_ADDRESS_BITS).then_some(addresses))
-}
-
-fn cpu(spec: &DomainSpec, cells: &[GuestNumaCell], capabilities: &Capabilities, degraded: &mut Vec<String>) -> Element {
-    let cpu = match &spec.machine.cpu {
-        CpuModel::Host => host_cpu(spec.accelerator, capabilities, degraded),
-        CpuModel::Named(model) => named_cpu(model, spec.max_memory),
-    };
-    // One socket per vCPU if requested; otherwise one per guest node if the vCPUs divide evenly, else a single one.
-    let even = cells.windows(2).all(|pair| pair[0].vcpus.len() == pair[1].vcpus.len());
-    let sockets = match spec.cpu_shape {
-        CpuShape::Sockets => spec.max_cpus,
-        CpuShape::Cores if even => u32::try_from(cells.len()).unwrap_or(1).max(1),
-        CpuShape::Cores => 1,
-    };
-    let topology =
-        Element::new("topology").attr("sockets", sockets).attr("cores", spec.max_cpus / sockets).attr("threads", 1);
-    let numa = Element::new("numa").children(cells.iter().enumerate().map(|(at, cell)| {
-        Element::new("cell")
-            .attr("id", at)
-            .attr_if(!cell.vcpus.is_empty(), "cpus", format_ranges(&cell.vcpus))
-            .attr("memory", cell.memory.0 / 1024)
-            .attr("unit", "KiB")
-    }));
-    // Memory can be added only to a guest with a NUMA node.
-    let one = Element::new("cell")
-        .attr("id", 0)
-        .attr("cpus", format_args!("0-{}", spec.max_cpus - 1))
-        .attr("memory", spec.memory.0 / 1024)
-        .attr("unit", "KiB");
-    let one = (cells.is_empty() && spec.max_memory > spec.memory).then(|| Element::new("numa").child(one));
-    cpu.child(topology).children((cells.len() > 1).then_some(numa)).children(one)
 }
 
 fn devices(
@@ -567,12 +480,13 @@ fn volumes(
     let mut elements = Vec::new();
     let mut buses = spec.disks().map(|disk| disk.bus).chain([spec.guest.hardware.boot_bus]);
     elements.extend(buses.any(|bus| bus == DiskBus::Scsi).then(|| disk::scsi_controller(None)));
-    // With an IOThread for each disk, the first is that of the boot disk.
-    let mut at = u32::from(spec.guest.hardware.iothread_per_disk);
+    // Unless the boot disk uses all dedicated IOThreads, it has the first.
+    let mut at = u32::from(spec.guest.hardware.iothread_per_disk || spec.dedicated_iothreads == 0);
     for (disk, file) in spec.disks().zip(&files.volumes) {
         let target = disk::free_target(disk.bus, |name| taken.iter().any(|candidate| candidate == name));
         let iothread = u32::checked_rem(at, iothreads.count).map_or(0, |at| at + 1);
-        let slot = DiskSlot { target: &target, iothread, cpus: spec.cpus, on_bridge: None };
+        let slot =
+            DiskSlot { target: &target, iothread, cpus: spec.cpus, on_bridge: None, table_cache: spec.table_cache };
         elements.push(disk::volume_disk(disk, file, capabilities, slot)?);
         taken.push(target);
         at += u32::from(disk.bus == DiskBus::Virtio);

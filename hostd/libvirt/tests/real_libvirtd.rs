@@ -122,6 +122,7 @@ fn each_vm_has_its_own_user_and_files() {
         spec: empty_volume_spec(Bytes::mib(1)),
     };
     let file = VolumeFile {
+        is_preallocated: false,
         path: host.root.join("files/data.qcow2"),
         base_image: None,
         kind: vm.files.disk_kind.clone(),
@@ -130,6 +131,12 @@ fn each_vm_has_its_own_user_and_files() {
     };
     let status = Command::new("qemu-img").args(["create", "-q", "-f", "qcow2"]).arg(&file.path).arg("1M").status();
     assert!(status.unwrap().success());
-    vm.backend.plug(vm.uid(), HotplugDevice::Disk(disk, file.clone()), &host.capabilities).unwrap();
+    vm.backend
+        .plug(
+            vm.uid(),
+            HotplugDevice::Disk(disk, file.clone(), berth_model::vm::TableCache::COMPLETE),
+            &host.capabilities,
+        )
+        .unwrap();
     assert_eq!(fs::metadata(&file.path).unwrap().uid(), uid);
 }

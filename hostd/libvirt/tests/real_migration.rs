@@ -127,10 +127,17 @@ fn add_volume(vm: &mut TestVm, number: u128, bus: DiskBus, directory: &Path) -> 
         run(Command::new("qemu-img").args(["create", "-q", "-f", "qcow2"]).arg(&path).arg("1M"));
     }
     let io_support = vm.files.io_support;
-    let file = VolumeFile { path, base_image: None, kind: DiskKind::Qcow2File, sector_size: 512, io_support };
+    let file = VolumeFile {
+        path,
+        base_image: None,
+        kind: DiskKind::Qcow2File,
+        sector_size: 512,
+        io_support,
+        is_preallocated: false,
+    };
     vm.spec.devices.push(Device::Disk(disk.clone()));
     vm.files.volumes.push(file.clone());
-    HotplugDevice::Disk(disk, file)
+    HotplugDevice::Disk(disk, file, berth_model::vm::TableCache::COMPLETE)
 }
 
 fn add_nic(vm: &mut TestVm, tap: &Tap) -> HotplugDevice {
@@ -205,7 +212,8 @@ fn changed_vm_migrates_after_cancelled_attempts() {
     let (uid, machines) = (source.uid(), &source_host.capabilities.machines);
     for (vm, threads) in [(&mut source, "0-1"), (&mut target, "1")] {
         let spec = &mut vm.spec;
-        spec.affinity = Some(CpuAffinity { vcpus: threads.parse().unwrap(), qemu_threads: "0".parse().unwrap() });
+        spec.affinity =
+            CpuAffinity { vcpus: threads.parse().ok(), emulator: "0".parse().unwrap(), iothreads: "0".parse().ok() };
         (spec.performance, spec.resources.vcpus) = (Performance::Density, Vec::new());
         (spec.max_cpus, spec.max_memory) = (4, Bytes::gib(1));
     }
@@ -283,7 +291,10 @@ fn changed_vm_migrates_after_cancelled_attempts() {
     assert_eq!(state(&source), None);
     let arrived = assert_arrived(&target, DomainState::Running);
     assert_eq!((arrived.cpus, arrived.memory, arrived.devices.len()), (2, target.spec.memory, 3));
-    assert_eq!((arrived.machine.as_ref(), &arrived.affinity), (Some(&source.spec.machine), &target.spec.affinity));
+    assert_eq!(
+        (arrived.machine.as_ref(), arrived.affinity.as_ref()),
+        (Some(&source.spec.machine), Some(&target.spec.affinity))
+    );
     assert_same_content(&source.files.disk, &target.files.disk);
     assert_same_content(&source.files.volumes[1].path, &target.files.volumes[1].path);
     let shared_disk = fs::metadata(&target.files.volumes[0].path).unwrap();

@@ -216,7 +216,11 @@ fn make_shared_cpu(vm: &mut host::TestVm, performance: Performance) {
     vm.spec.performance = performance;
     vm.spec.resources.vcpus.clear();
     vm.spec.resources.shared_cpu = 2000;
-    vm.spec.affinity = Some(CpuAffinity { vcpus: "0-1".parse().unwrap(), qemu_threads: "0".parse().unwrap() });
+    vm.spec.affinity = shared_affinity("0-1", "0");
+}
+
+fn shared_affinity(vcpus: &str, others: &str) -> CpuAffinity {
+    CpuAffinity { vcpus: vcpus.parse().ok(), emulator: others.parse().unwrap(), iothreads: others.parse().ok() }
 }
 
 fn vcpu_affinity_texts(facts: &DomainFacts) -> (Vec<String>, Vec<String>) {
@@ -235,7 +239,7 @@ fn each_template_runs_as_configured() {
     high.spec.page_size = PageSize::Huge2M;
     high.spec.resources.memory = node_pages(PageSize::Huge2M, high.spec.memory);
     high.spec.resources.iothread = "0-1".parse().unwrap();
-    high.spec.dedicated_iothreads = 2;
+    (high.spec.dedicated_iothreads, high.spec.affinity.iothreads) = (2, None);
     high.spec.cpu_shape = CpuShape::Sockets;
     high.start();
     let facts = high.backend.inspect(high.uid()).unwrap();
@@ -288,8 +292,8 @@ fn running_shared_cpu_vm_is_repinned() {
     vm.start();
     let affinity =
         || vm.backend.scan().unwrap().into_iter().find(|observed| observed.metadata.vm == vm.uid()).unwrap().affinity;
-    assert_eq!(affinity(), vm.spec.affinity, "as it was started");
-    let moved = CpuAffinity { vcpus: "1".parse().unwrap(), qemu_threads: "0-1".parse().unwrap() };
+    assert_eq!(affinity(), Some(vm.spec.affinity.clone()), "as it was started");
+    let moved = shared_affinity("1", "0-1");
     vm.backend.repin(vm.uid(), &moved).unwrap();
     assert_eq!(affinity(), Some(moved.clone()));
     let facts = vm.backend.inspect(vm.uid()).unwrap();

@@ -187,7 +187,7 @@ impl SimMachine {
             state_since: domain.since,
             cpus: domain.spec.cpus,
             memory: domain.spec.memory,
-            affinity: domain.spec.affinity.clone(),
+            affinity: Some(domain.spec.affinity.clone()),
             pinned_threads: domain.spec.resources.exclusive_threads().collect(),
             devices: to_observed_devices(&domain.spec.devices),
             cds: domain.spec.guest.drives().into_iter().map(|cd| cd.map(|image| image.sha256)).collect(),
@@ -265,7 +265,7 @@ impl SimMachine {
             }
             Step::Repin { vm, affinity } => {
                 if let Some(domain) = self.domains.get_mut(vm).filter(|domain| domain.state.is_active()) {
-                    domain.spec.affinity = Some(affinity.clone());
+                    domain.spec.affinity = affinity.clone();
                 }
             }
             Step::Plug { vm, device, .. } => {
@@ -561,7 +561,9 @@ mod tests {
             performance: spec.performance,
             queues: spec.cpus,
             dedicated_iothreads: 0,
-            affinity: None,
+            affinity: berth_host::shared_cpus::CpuAffinity::default(),
+            cores: berth_host::guest_cores::GuestCores::SHARED,
+            table_cache: berth_model::vm::TableCache::COMPLETE,
             cpu_shape: spec.tuning.cpu_shape,
             guest: Guest::defaults(),
             resources: resources(&inventory, &spec, vcpus, 0),

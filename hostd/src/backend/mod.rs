@@ -12,12 +12,15 @@ use std::time::Duration;
 use berth_host::backend::{Backend, BackendError, ObservedDomain};
 use berth_host::device::Device;
 use berth_host::expected_nics::{ExpectedNic, ExpectedNics, NicChanges};
+use berth_host::shared_cpus::CpuAffinity;
 use berth_host::step::{DiskLocations, DomainSpec, Step};
 use berth_hostnet::{Error as NetworkError, HostNet};
 use berth_hoststorage::seed::{NetworkConfig, Seed, Seeds};
 use berth_hoststorage::{StorageError, netconfig};
 use berth_hostsys::in_use::DevicesInUse;
+use berth_hostsys::qemu::QemuProcess;
 use berth_libvirt::killpoint::reached;
+use berth_libvirt::metadata::domain_name;
 use berth_libvirt::{
     Capabilities, HotplugDevice, LibvirtBackend, QemuUser, SpareSlots, StatsDetail, TapDevices, TpmStatePolicy,
     VmFiles, VmStats, VolumeFile,
@@ -27,7 +30,7 @@ use berth_model::host::{PciAddress, StoragePool};
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::network::{HostNetwork, HostNic};
 use berth_model::session::SeedData;
-use berth_model::vm::Accelerator;
+use berth_model::vm::{Accelerator, TableCache};
 
 use crate::confinement::{self, Confinement};
 use crate::console::Consoles;
@@ -208,7 +211,13 @@ impl HostBackend {
         self.storage.pools.local().pool()
     }
 
-    fn plug(&self, vm: VmUid, device: &Device, locations: &DiskLocations) -> Result<(), BackendError> {
+    fn plug(
+        &self,
+        vm: VmUid,
+        device: &Device,
+        locations: &DiskLocations,
+        table_cache: TableCache,
+    ) -> Result<(), BackendError> {
         // If the guest already has the volume, only the guest may write to it.
         let observed = self.libvirt.scan()?.into_iter().find(|observed| observed.metadata.vm == vm);
         let Some(observed) = observed.filter(|observed| !observed.devices.contains(&device.as_observed())) else {
@@ -221,7 +230,7 @@ impl HostBackend {
                     .storage
                     .prepare_volume(&observed.metadata, disk, locations)
                     .map_err(|error| error.into_backend_error(what()))?;
-                HotplugDevice::Disk(disk.clone(), file)
+                HotplugDevice::Disk(disk.clone(), file, table_cache)
             }
             Device::Nic(_, nic, model) => {
                 let _turn = self.lock_taps();
@@ -238,6 +247,14 @@ impl HostBackend {
         let plugged = self.libvirt.plug(vm, plug, &capabilities);
         self.storage.note_ceph_clients(vm, observed.metadata.stamp);
         plugged
+    }
+
+    fn repin(&self, vm: VmUid, affinity: &CpuAffinity) -> Result<(), BackendError> {
+        self.libvirt.repin(vm, affinity)?;
+        if let Some(process) = QemuProcess::find(Path::new("/"), &domain_name(vm)) {
+            process.move_helper_threads(&affinity.emulator);
+        }
+        Ok(())
     }
 
     fn adjust(&self, vm: VmUid, devices: &[Device], locations: &DiskLocations) -> Result<(), BackendError> {
@@ -293,13 +310,14 @@ impl HostBackend {
             }
         }
         let media = domain.guest.media.iter().map(|image| self.storage.image(image.sha256));
-        let VolumeFile { path, base_image, kind, sector_size, io_support } = boot_disk;
+        let VolumeFile { path, base_image, kind, sector_size, io_support, is_preallocated } = boot_disk;
         let files = VmFiles {
             disk: path,
             disk_kind: kind,
             sector_size,
             base_image,
             io_support,
+            is_preallocated,
             volumes,
             nvram: self.storage.pools.local().nvram_path(vm),
             media: media.collect::<Result<_, _>>().map_err(storage_error)?,
@@ -354,9 +372,9 @@ impl Backend for HostBackend {
             Step::Start(domain) => self.start(domain),
             Step::Shutdown(vm) => self.libvirt.shutdown(*vm),
             Step::ForceOff(vm) => self.libvirt.force_off(*vm),
-            Step::Repin { vm, affinity } => self.libvirt.repin(*vm, affinity),
+            Step::Repin { vm, affinity } => self.repin(*vm, affinity),
             Step::ReadBack(vm) => self.libvirt.verify_domain(*vm),
-            Step::Plug { vm, device, locations } => self.plug(*vm, device, locations),
+            Step::Plug { vm, device, locations, table_cache } => self.plug(*vm, device, locations, *table_cache),
             Step::Unplug { vm, device } => self.libvirt.unplug(*vm, *device),
             Step::Adjust { vm, devices, locations } => self.adjust(*vm, devices, locations),
             Step::ChangeCd { vm, drive, image } => {

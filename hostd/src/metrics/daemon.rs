@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use berth_model::Bytes;
 use berth_model::host::Inventory;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -34,6 +35,8 @@ pub struct DaemonMetrics {
     has_session: Gauge,
     sessions: Counter,
     is_libvirt_reachable: Gauge,
+    memory_taken_back: Gauge,
+    is_short_of_memory: Gauge,
     thread_counts: Arc<Mutex<ThreadCounts>>,
 }
 
@@ -49,6 +52,8 @@ impl Default for DaemonMetrics {
             has_session: Gauge::default(),
             sessions: Counter::default(),
             is_libvirt_reachable: Gauge::default(),
+            memory_taken_back: Gauge::default(),
+            is_short_of_memory: Gauge::default(),
             thread_counts: Arc::default(),
         }
     }
@@ -63,6 +68,8 @@ impl DaemonMetrics {
             has_session,
             sessions,
             is_libvirt_reachable,
+            memory_taken_back,
+            is_short_of_memory,
             thread_counts: _,
         } = self;
         registry.register("berth_host_step_seconds", "Duration of steps on VMs, by step and result", steps.clone());
@@ -87,6 +94,21 @@ impl DaemonMetrics {
             "1 if libvirt answered the last query for its domains",
             is_libvirt_reachable.clone(),
         );
+        registry.register(
+            "berth_host_memory_taken_back_bytes",
+            "Memory that balloons keep from guests",
+            memory_taken_back.clone(),
+        );
+        registry.register(
+            "berth_host_memory_short",
+            "1 while VMs must leave the host because it is short of memory",
+            is_short_of_memory.clone(),
+        );
+    }
+
+    pub(crate) fn record_memory_pressure(&self, taken_back: Bytes, is_short: bool) {
+        self.memory_taken_back.set(i64::try_from(taken_back.0).unwrap_or(i64::MAX));
+        self.is_short_of_memory.set(is_short.into());
     }
 
     pub(crate) fn record_step(&self, step: &'static str, result: &'static str, elapsed: Duration) {

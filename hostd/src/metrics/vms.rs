@@ -150,7 +150,7 @@ impl VmStatsCache {
 
     /// Labels that identify a VM.
     fn labels<'a>(&'a self, placement: &'a Placement) -> Vec<(&'a str, &'a str)> {
-        let Placement { stamp: _, project, name, exclusive_threads: _, addresses: _, is_arriving: _ } = placement;
+        let Placement { stamp: _, project, name, .. } = placement;
         vec![("node", &self.0.host), ("namespace", project.as_str()), ("name", name.as_str())]
     }
 

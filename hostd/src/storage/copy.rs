@@ -134,7 +134,7 @@ impl Tasks {
     ) -> Result<()> {
         let monitor = &entry.monitor;
         let mut targets =
-            copies.iter().map(|copy| self.storage.disk_with_image(&copy.target)).collect::<Result<Vec<_>, _>>()?;
+            copies.iter().map(|copy| self.storage.disk_with_image(&target_of(copy))).collect::<Result<Vec<_>, _>>()?;
         // What an earlier attempt wrote is incomplete or of another moment, or its records would have been the result.
         targets.iter().try_for_each(Disk::remove)?;
         reached("copy: begun");
@@ -151,10 +151,9 @@ impl Tasks {
             let (provenance, firmware) = match (&copy.source, &copy.from) {
                 (None, _) => (target.fill(monitor)?, None),
                 (Some(source), _) if source.pool.kind.is_for_backups() => {
-                    let content =
-                        if target.backing().is_some() { TargetContent::Unknown } else { TargetContent::Zeros };
+                    let content = if target.starts_as_zeros() { TargetContent::Zeros } else { TargetContent::Unknown };
                     let firmware = self.restore(entry, source, content, |size| {
-                        target.create_empty(size.max(copy.target.file.size), monitor)?;
+                        target.create_for_content(size.max(copy.target.file.size), monitor)?;
                         Ok(target.content()?)
                     })?;
                     (full_copy("it was restored from a backup".into()), firmware)
@@ -216,7 +215,8 @@ impl Tasks {
     fn copy_from_peer(&self, entry: &Entry, source: &DiskLocation, target: &Disk) -> Result<Option<Vec<u8>>> {
         // An overlay on the same image can be taken byte for byte. Anything else must be converted, which needs a
         // file.
-        if source.pool.kind.has_overlays() && !target.is_device() && source.file.image == target.location.file.image {
+        let layout_fits = target.takes_any_layout() || (!target.is_device() && source.pool.preallocates);
+        if source.pool.kind.has_overlays() && layout_fits && source.file.image == target.location.file.image {
             let end = self.receive_disk(entry, source, &target.create_file()?)?;
             if end.size == 0 {
                 // Only the file, because its owner must stay.
@@ -257,6 +257,13 @@ impl Tasks {
         // A full qcow2 file is larger than its disk.
         self.receive(entry, &peer, Subject::Disk(source.into()), file, 2 * VmSpec::MAX_DISK_SIZE.0)
     }
+}
+
+/// Nothing writes to a snapshot, so it needs no reserved space.
+fn target_of(copy: &CopyTask) -> DiskLocation {
+    let mut target = copy.target.clone();
+    target.pool.preallocates &= !copy.is_snapshot;
+    target
 }
 
 pub(super) const fn full_copy(reason: String) -> Provenance {

@@ -233,6 +233,7 @@ impl HostStorage {
                 None => DiskKind::Qcow2File,
             },
             sector_size: disk.sector_size()?,
+            is_preallocated: disk.location.pool.preallocates,
             io_support: HostIoSupport {
                 direct_io: disk.pool.capabilities()?.direct_io,
                 io_uring: self.io_uring,

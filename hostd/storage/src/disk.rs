@@ -80,6 +80,11 @@ impl Disk {
         !self.location.pool.kind.has_overlays()
     }
 
+    /// Whether it can be a copy of all bytes of any qcow2 file.
+    pub const fn takes_any_layout(&self) -> bool {
+        !self.is_device() && !self.location.pool.preallocates
+    }
+
     /// The image that it is an overlay on.
     pub fn backing(&self) -> Option<&BaseImage> {
         self.image.as_ref().filter(|_| !self.is_device())
@@ -105,6 +110,21 @@ impl Disk {
     /// Creates it as the target of a copy.
     pub fn create_empty(&self, size: Bytes, monitor: &Monitor) -> Result<(), StorageError> {
         self.pool.create(&DiskFile { size, ..self.location.file.clone() }, self.backing(), monitor)
+    }
+
+    /// Whether it reads as zeros after [`Self::create_for_content`], and not as its image.
+    pub fn starts_as_zeros(&self) -> bool {
+        self.backing().is_none() || self.location.pool.preallocates
+    }
+
+    /// Creates it as the target of a copy of all that a guest sees.
+    pub fn create_for_content(&self, size: Bytes, monitor: &Monitor) -> Result<(), StorageError> {
+        let Some(image) = self.backing().filter(|_| self.starts_as_zeros()) else {
+            return self.create_empty(size, monitor);
+        };
+        // Zeros that are written over the data of the image would free their clusters.
+        self.pool.create(&DiskFile { size, ..self.location.file.clone() }, None, monitor)?;
+        qemu_img::set_image_path(&self.path, image)
     }
 
     /// Creates the file for a copy of another qcow2 file, which needs [`Self::adopt_copy`] afterwards.
@@ -185,6 +205,9 @@ impl Disk {
         self.pool.create(&self.location.file, self.image.as_ref(), monitor)?;
         let (method, reason) = match (&self.image, self.is_device()) {
             (None, _) => (CopyMethod::Blank, "it has no source".into()),
+            (Some(_), false) if self.location.pool.preallocates => {
+                (CopyMethod::FullCopy, "the pool gives each disk space of its own".into())
+            }
             (Some(_), false) => (CopyMethod::Overlay, "it stores only what differs from its image".into()),
             (Some(_), true) if self.pool.as_ceph().is_some() => {
                 (CopyMethod::Reflink, "it is a clone of its image in Ceph".into())
@@ -198,8 +221,8 @@ impl Disk {
 
     /// Creates it with this content.
     pub fn fill_from(&self, content: &Content, monitor: &Monitor) -> Result<(), StorageError> {
-        self.create_empty(content.size.max(self.location.file.size), monitor)?;
-        qemu_img::convert(&content.options, &self.content()?.options, self.backing().is_none(), content.size, monitor)
+        self.create_for_content(content.size.max(self.location.file.size), monitor)?;
+        qemu_img::convert(&content.options, &self.content()?.options, self.starts_as_zeros(), content.size, monitor)
     }
 
     /// How it can get the data of `source`.
@@ -231,7 +254,7 @@ impl Disk {
         let provenance = self.choose_method(source)?;
         if provenance.method == CopyMethod::Reflink {
             self.share_blocks_of(source)?;
-        } else if !self.is_device() && !source.is_device() && self.backing() == source.backing() {
+        } else if self.takes_any_layout() && !source.is_device() && self.backing() == source.backing() {
             let (file, failed) = (self.create_file()?, |error| StorageError::io("writing", &self.path)(error));
             let length = source
                 .read_blocks("copying", monitor, |offset, block| file.write_all_at(block, offset).map_err(failed))?;
@@ -247,6 +270,8 @@ impl Disk {
         match self.pool.as_ceph() {
             Some(ceph) if is_snapshot => ceph.seal(self.location.file.id)?,
             Some(ceph) => ceph.limit_ancestors(self.location.file.id, monitor)?,
+            // A copy leaves holes where its source has zeros.
+            None if self.location.pool.preallocates => self.grow()?,
             None => {}
         }
         is_snapshot.then(|| self.checksum(monitor)).transpose()

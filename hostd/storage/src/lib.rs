@@ -16,6 +16,7 @@ pub mod disk;
 pub use berth_diskformat as format;
 pub mod images;
 mod iso;
+mod layout;
 pub mod monitor;
 pub mod moved;
 pub mod netconfig;

@@ -7,7 +7,6 @@
 //! complete disk or none. An existing disk contains data: it is checked and grown, but never replaced, even if it looks
 //! wrong.
 
-use std::ffi::OsString;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -18,8 +17,9 @@ use nix::fcntl::OFlag;
 
 use crate::directory::{Directory, unique_name};
 use crate::images::BaseImage;
+use crate::monitor::Monitor;
 use crate::sidecar::Sidecar;
-use crate::{StorageError, moved, qemu_img};
+use crate::{StorageError, layout, moved, qemu_img};
 use berth_diskformat::{self as format, Header, ImageFormat};
 
 /// Minimum free space for a new disk: an overlay starts small, but a booting guest writes at once.
@@ -87,6 +87,29 @@ impl DiskDirectory {
     }
 
     fn ensure_disk(&self, vm: VmUid, base: Option<&BaseImage>, size: Bytes) -> Result<DiskFile, StorageError> {
+        self.ensure_with(vm, base, size, MIN_FREE_BYTES, |path| layout::write_thin(path, base, size))
+    }
+
+    /// Like [`Self::ensure_volume`], but a new disk gets all of its space at once.
+    pub(crate) fn ensure_preallocated(
+        &self,
+        vm: VmUid,
+        base: Option<&BaseImage>,
+        size: Bytes,
+        monitor: &Monitor,
+    ) -> Result<DiskFile, StorageError> {
+        let needed = layout::full_length(size);
+        self.ensure_with(vm, base, size, needed, |path| layout::write_preallocated(path, base, size, monitor))
+    }
+
+    fn ensure_with(
+        &self,
+        vm: VmUid,
+        base: Option<&BaseImage>,
+        size: Bytes,
+        needed_bytes: u64,
+        write: impl FnOnce(&Path) -> Result<(), StorageError>,
+    ) -> Result<DiskFile, StorageError> {
         let path = self.vm_disk_path(vm);
         if self.exists(vm)? {
             return self.grow(vm, base, size);
@@ -97,8 +120,10 @@ impl DiskDirectory {
             let reason = format!("a disk of {size} cannot hold an image of {}", base.virtual_size);
             return Err(StorageError::DiskMismatch { path, message: reason });
         }
-        self.check_space()?;
-        self.create(vm, base, size)?;
+        // What a crash has left may hold the space that is needed.
+        self.remove_temporary(vm)?;
+        self.check_space(needed_bytes)?;
+        self.create(vm, write)?;
         self.check_existing_disk(vm, base)?;
         let image = base.map_or_else(|| Path::new("none"), |base| &base.path);
         tracing::info!(disk = %vm, size = %size, image = %image.display(), "disk created");
@@ -155,20 +180,12 @@ impl DiskDirectory {
         can_use_direct_io(&self.dir)
     }
 
-    fn create(&self, vm: VmUid, base: Option<&BaseImage>, size: Bytes) -> Result<(), StorageError> {
-        self.remove_temporary(vm)?;
+    fn create(&self, vm: VmUid, write: impl FnOnce(&Path) -> Result<(), StorageError>) -> Result<(), StorageError> {
         let temporary = temporary_name(vm);
         let target = self.dir.path_of(&temporary);
         // Created here first, so that the file has the right mode and no other file can be in its place.
         self.dir.create_new(&temporary, OFlag::empty()).map_err(StorageError::io("creating", &target))?;
-        let mut arguments: Vec<OsString> = ["-q", "-f", ImageFormat::Qcow2.name()].map(OsString::from).into();
-        if let Some(base) = base {
-            arguments.extend(["-F", base.format.name(), "-b"].map(OsString::from));
-            arguments.push(base.path.clone().into_os_string());
-        }
-        arguments.extend([target.clone().into_os_string(), size.0.to_string().into()]);
-        let created = qemu_img::run("create", arguments);
-        let renamed = created.map_err(|error| self.map_no_space_error(error)).and_then(|_| {
+        let renamed = write(&target).map_err(|error| self.map_no_space_error(error)).and_then(|()| {
             let file = self.dir.open_file(&temporary).map_err(StorageError::io("opening", &target))?;
             file.sync_all().map_err(StorageError::io("syncing", &target))?;
             let name = file_name(vm);
@@ -194,11 +211,11 @@ impl DiskDirectory {
         self.dir.remove(&name).map(drop).map_err(StorageError::io("removing", self.dir.path_of(&name)))
     }
 
-    fn check_space(&self) -> Result<(), StorageError> {
+    fn check_space(&self, needed: u64) -> Result<(), StorageError> {
         let path = self.dir.path();
         let free = self.dir.free_bytes().map_err(StorageError::io("reading the free space of", path))?;
-        if free < MIN_FREE_BYTES {
-            return Err(StorageError::NoSpace { path: path.to_owned(), free, needed: MIN_FREE_BYTES });
+        if free < needed {
+            return Err(StorageError::NoSpace { path: path.to_owned(), free, needed });
         }
         Ok(())
     }
@@ -206,7 +223,7 @@ impl DiskDirectory {
     fn map_no_space_error(&self, error: StorageError) -> StorageError {
         match &error {
             StorageError::QemuImg { message: reason, .. } if reason.contains("No space left on device") => {
-                self.check_space().err().unwrap_or(error)
+                self.check_space(MIN_FREE_BYTES).err().unwrap_or(error)
             }
             _ => error,
         }

@@ -46,6 +46,16 @@ pub(crate) fn escape(path: &Path) -> String {
     path.to_string_lossy().replace(',', ",,")
 }
 
+/// Creates a qcow2 file with options that take longer the larger it is. Nothing is parsed, so there are no limits.
+pub(crate) fn create_slowly(path: &Path, options: &str, size: Bytes, monitor: &Monitor) -> Result<(), StorageError> {
+    let mut command = program::command("qemu-img", ["create", "-q", "-f", "qcow2", "-o", options]);
+    let result = program::watch(command.arg(path).arg(size.0.to_string()), |_| {
+        monitor.check().map_err(|error| error.to_string())
+    });
+    monitor.check()?;
+    result.map_err(|message| StorageError::QemuImg { action: "create", message })
+}
+
 /// Copies what a guest would see into an existing disk. Both are given as options.
 pub(crate) fn convert(
     source: &str,

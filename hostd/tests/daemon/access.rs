@@ -48,6 +48,7 @@ fn placement() -> Placement {
         exclusive_threads: 0,
         addresses: vec![address("127.0.0.2"), address("127.0.0.1")],
         is_arriving: false,
+        entitlement: berth_hostd::placements::Entitlement::default(),
     }
 }
 

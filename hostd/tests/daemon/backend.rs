@@ -79,7 +79,12 @@ fn domain(image: Sha256Digest) -> Box<DomainSpec> {
         performance: Performance::High,
         queues: 1,
         dedicated_iothreads: 0,
-        affinity: None,
+        affinity: berth_host::shared_cpus::CpuAffinity {
+            emulator: [ThreadId(0)].into_iter().collect(),
+            ..Default::default()
+        },
+        cores: berth_host::guest_cores::GuestCores::SHARED,
+        table_cache: berth_model::vm::TableCache::COMPLETE,
         cpu_shape: CpuShape::Cores,
         guest: Guest::defaults(),
         resources: Resources {

@@ -139,7 +139,7 @@ impl Backend for FakeBackend {
                     state_since: None,
                     cpus: domain.cpus,
                     memory: domain.memory,
-                    affinity: domain.affinity.clone(),
+                    affinity: Some(domain.affinity.clone()),
                     pinned_threads: domain.resources.vcpus.iter().copied().collect(),
                     cds: Vec::new(),
                     devices: vec![],

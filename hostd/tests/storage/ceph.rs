@@ -15,7 +15,7 @@ use crate::trust::TestAuthority;
 fn pool_in(ceph: &Ceph, name: &str) -> PoolRef {
     let secret = SecretRef { project: "default".parse().unwrap(), name: "key".parse().unwrap() };
     let pool = RbdPool { monitors: vec![ceph.monitor().to_string()], pool: name.into(), user: "berth".into(), secret };
-    PoolRef { uid: new_id(), name: "test".parse().unwrap(), kind: PoolKind::Rbd(pool) }
+    PoolRef { uid: new_id(), name: "test".parse().unwrap(), kind: PoolKind::Rbd(pool), preallocates: false }
 }
 
 /// Asks again while the probe is still at work, as the leader does.

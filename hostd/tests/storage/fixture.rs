@@ -146,7 +146,7 @@ impl Host {
     }
 
     pub(crate) fn add_pool(&self, kind: PoolKind) -> PoolRef {
-        let pool = PoolRef { uid: new_id(), name: "test".parse().unwrap(), kind };
+        let pool = PoolRef { uid: new_id(), name: "test".parse().unwrap(), kind, preallocates: false };
         self.pools().probe(&first_probe(&pool)).unwrap().state().unwrap();
         pool
     }

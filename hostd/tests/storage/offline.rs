@@ -1,11 +1,12 @@
 //! Disks that no guest uses.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use berth_model::image::Sha256Digest;
 use berth_model::storage::*;
-use berth_model::{Incarnation, Revision, VolumeUid};
+use berth_model::{Bytes, Incarnation, Revision, VolumeUid};
 use berth_pki::Role;
 use berth_pki::ticket::{self, Right, Ticket};
 
@@ -61,6 +62,37 @@ async fn snapshots_are_verified_on_each_file_system() {
         let result = host.run(Work::Delete(new_disk(&pool, None))).await;
         assert!(format!("{result:?}").contains("has no marker"), "{result:?}");
     }
+}
+
+#[tokio::test]
+async fn preallocated_disks_have_all_their_space() {
+    let host = Host::new(&TestAuthority::new(), "h1", NO_LIBVIRT);
+    let image = host.import().await;
+    let mount = host.mount("xfs", "320M");
+    let pool = PoolRef { preallocates: true, ..mount.pool.clone() };
+    let stored_mib = |disk| (fs::metadata(host.path(disk)).unwrap().blocks() * 512) >> 20;
+    check_snapshots(&host, &pool, image, CopyMethod::Reflink).await;
+
+    let created = host.fill(new_disk(&pool, Some(image))).await;
+    assert!(stored_mib(&created) >= 30);
+    host.io(&created, &["write -P 1 2M 1M"]);
+    let (cloned, thin, moved) =
+        (new_disk(&pool, Some(image)), new_disk(&local(), Some(image)), new_disk(&pool, Some(image)));
+    assert_eq!(host.copy(None, POINT_IN_TIME, copy(&created, &cloned)).await, Ok(CopyMethod::FullCopy));
+    host.copy(None, POINT_IN_TIME, copy(&created, &thin)).await.unwrap();
+    host.copy(None, CopyMode::Move, copy(&thin, &moved)).await.unwrap();
+    for disk in [&cloned, &moved] {
+        assert!(stored_mib(disk) >= 30);
+        host.io(disk, &CONTENT);
+        let findings = shell(&format!("qemu-img check {}", host.path(disk).display()));
+        assert!(findings.contains("100.00% allocated"), "{findings}");
+    }
+    assert!(stored_mib(&thin) < 5);
+
+    let mut large = new_disk(&pool, None);
+    large.file.size = Bytes::gib(1);
+    let error = host.copy(None, POINT_IN_TIME, CopyTask { source: None, ..copy(&large, &large) }).await.unwrap_err();
+    assert!(error.contains("free"), "{error}");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Reads small text files of the kernel, with errors that name the file.
+//! Reads and writes small text files of the kernel, with errors that name the file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,6 +12,10 @@ pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
     fs::read_to_string(path)
         .map(|text| text.trim().to_owned())
         .map_err(|source| Error::Read { path: path.to_owned(), source })
+}
+
+pub(crate) fn write_text(path: &Path, text: &str) -> Result<(), Error> {
+    fs::write(path, text).map_err(|source| Error::Write { path: path.to_owned(), text: text.to_owned(), source })
 }
 
 /// Reads a file that contains one number.

@@ -2,7 +2,6 @@
 //!
 //! The kernel accepts any number and allocates as many pages as it can, so every number is read back.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use berth_model::PageSize;
@@ -71,8 +70,7 @@ pub fn request_pages(root: &Path, page: PageSize, total: u64) -> Result<Vec<Huge
         let path = pool.join("nr_hugepages");
         let mut now: u64 = files::read_number(&path)?;
         if now != desired {
-            let text = desired.to_string();
-            fs::write(&path, &text).map_err(|source| Error::Write { path: path.clone(), text, source })?;
+            files::write_text(&path, &desired.to_string())?;
             now = files::read_number(&path)?;
         }
         given.push(HugepagePool { node: *node, page, total: now });
@@ -106,6 +104,8 @@ fn pool_dir_name(page: PageSize) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use tempfile::TempDir;
 
     use super::*;

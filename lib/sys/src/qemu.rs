@@ -1,4 +1,4 @@
-//! What the QEMU processes of libvirt use, according to the kernel.
+//! The QEMU processes of libvirt: what they use according to the kernel, and the settings that libvirt has no call for.
 //!
 //! libvirt returns the same counters, but only after several calls to each QEMU, which cost a hundred times as much.
 
@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use berth_model::Bytes;
+use berth_model::host::ThreadSet;
 
-use crate::files;
 use crate::usage::MILLIS_PER_TICK;
+use crate::{Error, affinity, files};
 
 /// Has a file `DOMAIN.pid` for each running domain.
 const PID_DIR: &str = "run/libvirt/qemu";
@@ -63,10 +64,30 @@ impl QemuProcess {
     /// Looks for the vCPU threads again: a running VM can get more. QEMU names them like `CPU 0/KVM`.
     pub fn find_vcpus(&mut self) {
         let threads = fs::read_dir(self.dir.join("task")).into_iter().flatten().flatten().map(|entry| entry.path());
-        let is_vcpu = |thread: &PathBuf| {
-            files::read_text(&thread.join("comm")).is_ok_and(|name| name.ends_with("/KVM") || name.ends_with("/TCG"))
-        };
+        let is_vcpu = |thread: &PathBuf| files::read_text(&thread.join("comm")).is_ok_and(|name| is_vcpu_name(&name));
         self.vcpu_files = threads.filter(is_vcpu).map(|thread| thread.join("schedstat")).collect();
+    }
+
+    /// `None` if the process has ended. Cheaper than [`Self::usage`].
+    pub fn resident_memory(&self) -> Option<Bytes> {
+        read_stat(&self.dir).filter(|(started, _)| *started == self.started).map(|(_, usage)| usage.resident_memory)
+    }
+
+    /// Tells the kernel how readily to kill it when no memory is left. Lowering that needs `CAP_SYS_RESOURCE`.
+    pub fn set_kill_score(&self, score: i32) -> Result<(), Error> {
+        files::write_text(&self.dir.join("oom_score_adj"), &score.to_string())
+    }
+
+    /// Moves the threads that libvirt does not know, such as those of vhost-net. Each has the affinity of the thread that
+    /// has created it, which a change of its cgroup can only narrow.
+    pub fn move_helper_threads(&self, to: &ThreadSet) {
+        for (thread, dir) in affinity::threads_of(&self.dir) {
+            let is_known = |name: String| is_vcpu_name(&name) || name.starts_with("IO ");
+            if !files::read_text(&dir.join("comm")).map_or(true, is_known) {
+                // The thread may have ended. Under the daemon's unit this is forbidden, and cgroups keep it off dedicated threads.
+                let _ = affinity::set(thread, to);
+            }
+        }
     }
 
     /// `None` if the process has ended.
@@ -79,6 +100,10 @@ impl QemuProcess {
         let vcpu_wait = if vcpus == 0 { None } else { self.vcpu_files.iter().map(wait).sum() };
         Some(ProcessUsage { vcpu_wait, vcpus, ..usage })
     }
+}
+
+fn is_vcpu_name(name: &str) -> bool {
+    name.ends_with("/KVM") || name.ends_with("/TCG")
 }
 
 /// Start time, CPU time and memory of a process.

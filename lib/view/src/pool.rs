@@ -43,6 +43,8 @@ pub struct PoolSpecView {
     pub secret: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overcommit_percent: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preallocate: Option<bool>,
     /// One of `devices`. In a manifest, an empty text means none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub witness: Option<String>,
@@ -145,6 +147,7 @@ impl PoolSpecView {
             region,
             secret,
             overcommit_percent,
+            preallocate,
             witness,
             access,
             key,
@@ -154,6 +157,7 @@ impl PoolSpecView {
         if !POOL_KINDS.contains(&kind.as_str()) {
             return Err(format!("the kind is one of {}, not {kind:?}", POOL_KINDS.join(", ")));
         }
+        let preallocate = preallocate.unwrap_or_default();
         let settings = [
             ("path", "--path", path.is_some(), kind.ends_with("directory")),
             ("thinPool", "--thin-pool", thin_pool.is_some(), kind == "lvm-thin"),
@@ -164,6 +168,12 @@ impl PoolSpecView {
             ("monitors", "--monitor", !monitors.is_empty(), kind == "rbd"),
             ("cephUser", "--ceph-user", ceph_user.is_some(), kind == "rbd" && ceph_user.is_some()),
             ("region", "--region", region.is_some(), kind == "s3" && region.is_some()),
+            (
+                "preallocate",
+                "--preallocate",
+                preallocate,
+                preallocate && kind.ends_with("directory") && !is_for_backups,
+            ),
             ("witness", "--witness", witness.is_some(), kind == "block" && witness.is_some()),
             ("access", "--read-only or --take-over", access.is_some(), is_for_backups && access.is_some()),
             ("key", "--key-secret", key.is_some(), is_for_backups && key.is_some()),
@@ -184,6 +194,7 @@ impl PoolSpecView {
             region: region.unwrap_or_default(),
             secret: secret.unwrap_or_default(),
             overcommit_percent: overcommit_percent.unwrap_or_default(),
+            preallocate,
             witness_lun: witness.unwrap_or_default(),
             access: access.unwrap_or_default(),
             key: key.unwrap_or_default(),
@@ -207,6 +218,7 @@ impl From<v1::StoragePoolSpec> for PoolSpecView {
             schedules,
             monitors,
             user,
+            preallocate,
         } = wire;
         let [location, region, secret, witness, access, key, ceph_user] =
             [location, region, secret, witness_lun, access, key, user]
@@ -229,6 +241,7 @@ impl From<v1::StoragePoolSpec> for PoolSpecView {
             region,
             secret,
             overcommit_percent: Some(overcommit_percent),
+            preallocate: preallocate.then_some(true),
             witness,
             access,
             key,

@@ -55,7 +55,7 @@ impl StoragePool {
 pub struct Inventory {
     /// Usable threads, including the reserve.
     pub topology: Topology,
-    /// Threads for the host itself. QEMU's emulator threads and IOThreads run there.
+    /// Threads for the host itself, on which no virtual CPU runs.
     pub reserve: ThreadSet,
     pub memory: Vec<NodeMemory>,
     pub hugepages: Vec<HugepagePool>,
@@ -118,12 +118,8 @@ impl Inventory {
         self.topology.threads.len().saturating_sub(self.topology.count_threads_in(&self.reserve))
     }
 
-    /// Threads for emulator threads and IOThreads: the reserve, or all threads if there is none.
+    /// Threads that the host's own work can count on: the reserve, or all threads if there is none.
     pub fn housekeeping_threads(&self) -> ThreadSet {
-        if self.reserve.is_empty() {
-            self.topology.threads.iter().map(|thread| thread.id).collect()
-        } else {
-            self.reserve.clone()
-        }
+        if self.reserve.is_empty() { self.topology.all_threads() } else { self.reserve.clone() }
     }
 }

@@ -181,10 +181,20 @@ impl Host {
     pub const SCAN_CONDITION: &str = "DomainsSeen";
     /// Kind of the condition that is false while the renewal of the host's certificate is due, and fails.
     pub const RENEWAL_CONDITION: &str = "CertificateRenewed";
+    /// Kind of the condition that is false while other work than their VMs may run on dedicated threads.
+    pub const ISOLATION_CONDITION: &str = "ThreadsIsolated";
+    /// Kind of the condition that is false while the host cannot give its guests all the memory that they may need.
+    pub const MEMORY_CONDITION: &str = "MemoryAvailable";
+    /// The reason of that condition if VMs must leave the host.
+    pub const SHORT_OF_MEMORY: &str = "Short";
+
+    pub fn condition(&self, kind: &str) -> Option<&Condition> {
+        self.conditions.iter().find(|condition| condition.kind == kind)
+    }
 
     /// The condition of this kind, if the host has reported it as false.
     pub fn failed_condition(&self, kind: &str) -> Option<&Condition> {
-        self.conditions.iter().find(|condition| condition.kind == kind && condition.status == ConditionStatus::False)
+        self.condition(kind).filter(|condition| condition.status == ConditionStatus::False)
     }
 
     /// Why the host cannot see its VMs. What it has reported about them may then be outdated.

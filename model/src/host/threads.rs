@@ -30,6 +30,27 @@ impl ThreadSet {
         Self::from_ranges(sets.into_iter().flat_map(|set| set.0).collect())
     }
 
+    /// Its threads that are not in the other set.
+    #[must_use]
+    pub fn without(&self, other: &Self) -> Self {
+        self.iter().filter(|thread| !other.contains(*thread)).collect()
+    }
+
+    #[must_use]
+    pub fn intersection(&self, other: &Self) -> Self {
+        self.iter().filter(|thread| other.contains(*thread)).collect()
+    }
+
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.iter().any(|thread| other.contains(thread))
+    }
+
+    /// This set, or the other one if this is empty.
+    #[must_use]
+    pub fn or(self, other: &Self) -> Self {
+        if self.is_empty() { other.clone() } else { self }
+    }
+
     pub fn contains(&self, thread: ThreadId) -> bool {
         let behind = self.0.partition_point(|(first, _)| *first <= thread.0);
         behind > 0 && thread.0 <= self.0[behind - 1].1

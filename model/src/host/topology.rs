@@ -1,5 +1,6 @@
 //! CPU topology of a host: NUMA nodes, sockets, cores and threads, with the numbers of the kernel.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,21 @@ impl Topology {
         // Most machines number their threads from 0 without gaps.
         let at_index = self.threads.get(id.0 as usize).filter(|thread| thread.id == id);
         at_index.or_else(|| self.threads.binary_search_by_key(&id, |thread| thread.id).ok().map(|at| &self.threads[at]))
+    }
+
+    pub fn all_threads(&self) -> ThreadSet {
+        self.threads.iter().map(|thread| thread.id).collect()
+    }
+
+    pub fn threads_of_node(&self, node: NodeId) -> ThreadSet {
+        self.threads.iter().filter(|thread| thread.node == node).map(|thread| thread.id).collect()
+    }
+
+    /// The other threads of the cores that these threads are on.
+    pub fn siblings_of(&self, threads: &ThreadSet) -> ThreadSet {
+        let cores: BTreeSet<CoreId> = threads.iter().filter_map(|id| Some(self.thread(id)?.core)).collect();
+        let is_sibling = |thread: &&Thread| cores.contains(&thread.core) && !threads.contains(thread.id);
+        self.threads.iter().filter(is_sibling).map(|thread| thread.id).collect()
     }
 
     /// Number of its threads that are in the set.

@@ -82,12 +82,16 @@ pub enum MigrationCause {
     Rebalance,
     /// The VM runs on a QEMU that its host has replaced.
     Renewal,
+    /// Its host is short of memory.
+    Memory,
 }
 
 impl MigrationCause {
-    /// Priority in the queue unless the request names one. A host that waits for service comes first.
+    /// Priority in the queue unless the request names one. Guests that may be killed come first, then a host that
+    /// waits for service.
     pub const fn default_priority(self) -> i32 {
         match self {
+            Self::Memory => 150,
             Self::Drain => 100,
             Self::Request => 50,
             Self::Rebalance | Self::Renewal => 0,

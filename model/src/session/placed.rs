@@ -8,7 +8,8 @@ use crate::mobility::MigrationOrder;
 use crate::network::{HostNetwork, HostNic};
 use crate::storage::VmStorage;
 use crate::vm::{
-    DeviceDemand, Guest, GuestDns, Machine, NicModel, Performance, Power, Resources, RunStrategy, Tuning, budget,
+    DeviceDemand, Guest, GuestDns, Machine, NicModel, Performance, Power, Resources, RunStrategy, TableCache, Tuning,
+    budget, overhead,
 };
 use crate::volume::Disk;
 use crate::{Bytes, HostUid, Millis, Name, Stamp, VmUid};
@@ -51,6 +52,12 @@ impl PlacedVm {
     /// Number of queues of the root disk, and of queue pairs of the first NIC.
     pub fn virtio_queue_count(&self) -> u32 {
         budget::virtio_queue_count(self.cpus, self.device_count()).unwrap_or(1)
+    }
+
+    /// How much of the tables of its disks QEMU may keep in memory.
+    pub fn table_cache(&self) -> TableCache {
+        let required = overhead::required(self.cpus, self.memory, &self.tuning, &self.guest, &self.devices);
+        TableCache::of(self.resources.overhead.saturating_sub(required), self.disk_size, &self.disks)
     }
 
     /// Number of passed-through PCI devices.

@@ -108,6 +108,8 @@ pub struct PoolSpec {
     pub kind: PoolKind,
     /// The sizes of all disks together may be this many percent of the capacity.
     pub overcommit_percent: u32,
+    /// Whether disks get all their space at their first use. Only for pools of qcow2 files.
+    pub preallocates: bool,
 }
 
 impl PoolSpec {
@@ -159,7 +161,11 @@ impl Pool {
             let uid = "pool-local".parse().expect("the UID of the built-in pool is valid");
             Pool {
                 meta: Meta::new(Name::default_project(), name, uid, Timestamp::default()),
-                spec: PoolSpec { kind: PoolKind::Local, overcommit_percent: PoolSpec::DEFAULT_OVERCOMMIT_PERCENT },
+                spec: PoolSpec {
+                    kind: PoolKind::Local,
+                    overcommit_percent: PoolSpec::DEFAULT_OVERCOMMIT_PERCENT,
+                    preallocates: false,
+                },
                 is_initialised: true,
                 witness_lun: None,
                 backups: PoolBackups::default(),
@@ -208,7 +214,12 @@ impl Pool {
     }
 
     pub fn to_ref(&self) -> PoolRef {
-        PoolRef { uid: self.meta.uid, name: self.meta.name.clone(), kind: self.spec.kind.clone() }
+        PoolRef {
+            uid: self.meta.uid,
+            name: self.meta.name.clone(),
+            kind: self.spec.kind.clone(),
+            preallocates: self.spec.preallocates,
+        }
     }
 }
 
@@ -219,6 +230,9 @@ pub struct PoolRef {
     pub uid: Uid,
     pub name: Name,
     pub kind: PoolKind,
+    /// As in [`PoolSpec`].
+    #[serde(default)]
+    pub preallocates: bool,
 }
 
 /// What a host found out about a pool by trying it.

@@ -1,5 +1,5 @@
-//! Placement of a VM: the host and the exact resources that the controller chose. The host applies them and chooses
-//! nothing itself.
+//! Placement of a VM: the host and the exact resources that the controller chose. The host applies them, and chooses
+//! only where work runs that has no dedicated threads.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,9 +23,9 @@ pub struct Resources {
     pub dedicated: ThreadSet,
     /// Threads that stay idle, because their siblings belong to this VM.
     pub idle: ThreadSet,
-    /// Threads for QEMU's own threads: from `dedicated`, or the reserve of the host.
+    /// Threads for QEMU's own threads: from `dedicated`, or else the reserve of the host, which then chooses by itself.
     pub emulator: ThreadSet,
-    /// Threads for IOThreads: from `dedicated`, or the reserve of the host.
+    /// The same for IOThreads.
     pub iothread: ThreadSet,
     /// Thousandths of a CPU thread that a shared-CPU VM books.
     pub shared_cpu: u64,

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Guest, GuestDns, GuestSupport, Hardware, Machine, NicSpec, Performance, Tuning};
+use super::{Guest, GuestDns, Hardware, Machine, NicSpec, Performance, Tuning, overhead};
 use crate::host::{Overcommit, PciId};
 use crate::image::ImageRef;
 use crate::mobility::VmMobility;
@@ -182,24 +182,13 @@ impl VmSpec {
         Bytes(self.page_size().pages_for(Bytes(requested)).saturating_mul(self.page_size().bytes().0))
     }
 
-    /// Ordinary host memory that the VM needs in addition to guest memory, and that is booked with it.
-    ///
-    /// The sum of 96 MiB for QEMU, 8 MiB for the stack and translation state of each virtual CPU, 1/512 of guest memory
-    /// for page tables, 4 MiB for each dedicated IOThread, 16 MiB for the flash of UEFI, 16 MiB for the process behind
-    /// a TPM, and 1 GiB once for passed-through devices, which the kernel counts as locked in addition to guest memory.
-    /// Rounded up to whole MiB, because people read it. The values are estimates, to be calibrated by measurement. They
-    /// are rather too high, so that a placed VM always starts.
+    /// Ordinary host memory that the VM needs in addition to guest memory. No placement may book less.
     pub fn memory_overhead(&self) -> Bytes {
-        let locked = if self.devices.is_empty() { 0 } else { Bytes::gib(1).0 };
-        let iothreads = u64::from(self.tuning.dedicated_iothreads) * Bytes::mib(4).0;
-        let needed = GuestSupport::required_by(&self.guest);
-        let helper_count = (u64::from(needed.uefi) + u64::from(needed.tpm)) * Bytes::mib(16).0;
-        let bytes = Bytes::mib(96).0
-            + u64::from(self.cpus) * Bytes::mib(8).0
-            + self.memory.0 / 512
-            + iothreads
-            + helper_count
-            + locked;
-        Bytes::mib(bytes.div_ceil(Bytes::mib(1).0))
+        overhead::required(self.cpus, self.memory, &self.tuning, &self.guest, &self.devices)
+    }
+
+    /// What is booked in addition to guest memory, if the host has it: [`Self::memory_overhead`], and a cache for the tables of its disks.
+    pub fn memory_overhead_with_tables(&self) -> Bytes {
+        self.memory_overhead().saturating_add(overhead::for_tables(self.memory, self.disk_size, &self.disks))
     }
 }

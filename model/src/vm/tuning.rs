@@ -108,6 +108,8 @@ pub enum CpuShape {
     Cores,
     /// One socket for each CPU (preference `sockets-advantage`).
     Sockets,
+    /// Like `Cores`, but virtual CPUs on sibling threads are threads of one core. Pinned VMs only.
+    Host,
 }
 
 impl fmt::Display for CpuShape {
@@ -115,6 +117,7 @@ impl fmt::Display for CpuShape {
         f.pad(match self {
             Self::Cores => "cores",
             Self::Sockets => "sockets",
+            Self::Host => "host",
         })
     }
 }
@@ -130,8 +133,8 @@ pub struct Tuning {
     pub numa: NumaPolicy,
     /// Whether QEMU's own threads get a dedicated host thread. Pinned VMs only.
     pub dedicated_emulator: bool,
-    /// Number of IOThreads with a dedicated host thread each. Pinned VMs only. Without any, IOThreads run on the
-    /// reserve of the host.
+    /// Number of IOThreads with a dedicated host thread each. Pinned VMs only. Without any, IOThreads run on
+    /// threads that no VM has for itself.
     pub dedicated_iothreads: u32,
     pub cpu_shape: CpuShape,
     /// Maximum number of virtual CPUs while the VM runs; 0: as many as at its start. Shared-CPU VMs only.
@@ -144,7 +147,7 @@ impl Tuning {
     /// Maximum number of dedicated IOThreads.
     pub const MAX_IOTHREADS: u32 = 16;
 
-    /// Default settings of a template.
+    /// Default settings of a template, as in every cluster version. Admission gives new pinned VMs [`CpuShape::Host`].
     pub const fn of(performance: Performance) -> Self {
         let pages = match performance {
             Performance::High => PageSize::Huge2M,

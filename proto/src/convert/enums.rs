@@ -8,9 +8,8 @@ use berth_model::mobility::{
 };
 use berth_model::placement::{Operator, TaintEffect, WhenUnsatisfiable};
 use berth_model::vm::{
-    Accelerator, AddressSource, BootDevice, ClockOffset, CpuShape, DnsPolicy, Firmware, GuestSystem, NicModel,
-    NumaPolicy, Performance, RunStrategy, SeedFormat, SmtPolicy, StopReason, TabletBus, VideoModel, VmPhase,
-    WatchdogAction,
+    Accelerator, AddressSource, BootDevice, ClockOffset, DnsPolicy, Firmware, GuestSystem, NicModel, NumaPolicy,
+    Performance, RunStrategy, SeedFormat, SmtPolicy, StopReason, TabletBus, VideoModel, VmPhase, WatchdogAction,
 };
 use berth_model::volume::DiskBus;
 use berth_model::{ConditionStatus, PageSize};
@@ -46,7 +45,6 @@ enums! {
     Performance <=> Performance as exact_performance { High = High, Standard = Standard, Density = Density }
     SmtPolicy <=> SmtPolicy as smt_policy { Siblings = Siblings, WholeCores = WholeCores, Isolate = Isolate }
     NumaPolicy <=> NumaPolicy as numa_policy { Fewest = Fewest, Single = Single }
-    CpuShape <=> CpuShape as cpu_shape { Cores = Cores, Sockets = Sockets }
     GuestSystem <=> GuestSystem as guest_system { Linux = Linux, Windows = Windows }
     Firmware <=> Firmware as firmware { Bios = Bios, Uefi = Uefi, SecureBoot = SecureBoot }
     SeedFormat <=> SeedFormat as seed_format {

@@ -47,7 +47,7 @@ fn required<T>(value: Option<T>, field: &str) -> Result<T, ConvertError> {
 
 impl From<&PoolRef> for v1::HostPoolRef {
     fn from(pool: &PoolRef) -> Self {
-        let PoolRef { uid, name, kind } = pool;
+        let PoolRef { uid, name, kind, preallocates } = pool;
         let kind = match kind.clone() {
             PoolKind::Local => Kind::Local(NO_DETAILS),
             PoolKind::Directory { path } => Kind::Directory(path),
@@ -71,7 +71,7 @@ impl From<&PoolRef> for v1::HostPoolRef {
                 secret_name: name.to_string(),
             }),
         };
-        Self { uid: uid.to_string(), name: name.to_string(), kind: Some(kind) }
+        Self { uid: uid.to_string(), name: name.to_string(), kind: Some(kind), preallocates: *preallocates }
     }
 }
 
@@ -79,7 +79,7 @@ impl TryFrom<v1::HostPoolRef> for PoolRef {
     type Error = ConvertError;
 
     fn try_from(wire: v1::HostPoolRef) -> Result<Self, ConvertError> {
-        let v1::HostPoolRef { uid, name, kind } = wire;
+        let v1::HostPoolRef { uid, name, kind, preallocates } = wire;
         let kind = match required(kind, "kind")? {
             Kind::Local(_) => PoolKind::Local,
             Kind::Directory(path) => PoolKind::Directory { path },
@@ -100,7 +100,7 @@ impl TryFrom<v1::HostPoolRef> for PoolRef {
                 PoolKind::S3 { url, region, secret: SecretRef { project, name } }
             }
         };
-        Ok(Self { uid: parse_field(&uid, "uid")?, name: parse_field(&name, "name")?, kind })
+        Ok(Self { uid: parse_field(&uid, "uid")?, name: parse_field(&name, "name")?, kind, preallocates })
     }
 }
 

@@ -39,6 +39,7 @@ pub fn migration_to_wire<'a>(migration: &Migration, host_name: impl Fn(HostUid) 
         MigrationCause::Drain => v1::MigrationCause::Drain,
         MigrationCause::Rebalance => v1::MigrationCause::Rebalance,
         MigrationCause::Renewal => v1::MigrationCause::Renewal,
+        MigrationCause::Memory => v1::MigrationCause::Memory,
     };
     v1::Migration {
         meta: Some(meta.into()),

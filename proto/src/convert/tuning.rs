@@ -3,7 +3,7 @@
 use berth_model::Bytes;
 use berth_model::host::PciId;
 use berth_model::instancetype::PreferenceSpec;
-use berth_model::vm::{DeviceDemand, GuestOverrides, Tuning};
+use berth_model::vm::{CpuShape, DeviceDemand, GuestOverrides, Tuning};
 
 use super::{ConvertError, enums};
 use crate::v1;
@@ -18,7 +18,8 @@ impl From<&Tuning> for v1::Tuning {
             numa: v1::NumaPolicy::from(numa).into(),
             dedicated_emulator: Some(dedicated_emulator),
             dedicated_iothreads: Some(dedicated_iothreads),
-            cpu_shape: v1::CpuShape::from(cpu_shape).into(),
+            cpu_shape: shape_to_wire(cpu_shape),
+            shows_siblings: cpu_shape == CpuShape::Host,
             max_cpus: Some(max_cpus),
             max_memory_bytes: Some(max_memory.0),
         }
@@ -75,7 +76,8 @@ impl From<&PreferenceSpec> for v1::Tuning {
             numa: numa.map_or(0, |numa| v1::NumaPolicy::from(numa).into()),
             dedicated_emulator,
             dedicated_iothreads,
-            cpu_shape: cpu_shape.map_or(0, |shape| v1::CpuShape::from(shape).into()),
+            cpu_shape: cpu_shape.map_or(0, shape_to_wire),
+            shows_siblings: cpu_shape == Some(CpuShape::Host),
             max_cpus,
             max_memory_bytes: max_memory.map(|bytes| bytes.0),
         }
@@ -96,10 +98,11 @@ impl TryFrom<v1::Tuning> for PreferenceSpec {
             cpu_shape,
             max_cpus,
             max_memory_bytes,
+            shows_siblings,
         } = wire;
         let given = |number: i32| (number != 0).then_some(number);
         Ok(Self {
-            cpu_shape: given(cpu_shape).map(|number| enums::cpu_shape(number, "cpu_shape")).transpose()?,
+            cpu_shape: shape_from_wire(cpu_shape, shows_siblings)?,
             pages: given(pages).map(|number| enums::page_size(number, "pages")).transpose()?,
             smt: given(smt).map(|number| enums::smt_policy(number, "smt")).transpose()?,
             numa: given(numa).map(|number| enums::numa_policy(number, "numa")).transpose()?,
@@ -110,6 +113,25 @@ impl TryFrom<v1::Tuning> for PreferenceSpec {
             max_cpus,
             max_memory: max_memory_bytes.map(Bytes),
         })
+    }
+}
+
+/// [`CpuShape::Host`] is a flag beside `Cores`: it is a default, and released clients reject a VM with an unknown shape.
+fn shape_to_wire(shape: CpuShape) -> i32 {
+    match shape {
+        CpuShape::Cores | CpuShape::Host => v1::CpuShape::Cores.into(),
+        CpuShape::Sockets => v1::CpuShape::Sockets.into(),
+    }
+}
+
+fn shape_from_wire(number: i32, shows_siblings: bool) -> Result<Option<CpuShape>, ConvertError> {
+    match (v1::CpuShape::try_from(number), shows_siblings) {
+        (Ok(v1::CpuShape::Unspecified), false) => Ok(None),
+        (Ok(v1::CpuShape::Unspecified | v1::CpuShape::Cores), true) => Ok(Some(CpuShape::Host)),
+        (Ok(v1::CpuShape::Cores), false) => Ok(Some(CpuShape::Cores)),
+        // A client that changes only the shape of a VM that it has read sends the flag back.
+        (Ok(v1::CpuShape::Sockets), _) => Ok(Some(CpuShape::Sockets)),
+        (Err(_), _) => Err(ConvertError::new("cpu_shape", format_args!("has the unknown value {number}"))),
     }
 }
 

@@ -1,7 +1,11 @@
-//! Benchmark of a VM's disk: 4 KiB random reads and writes in a guest, compared with a disk of one queue without an IOThread.
+//! Benchmark of a VM's disk, by random reads and writes of 4 KiB.
 //!
-//! Both use the domain definition that Berth creates; they differ only in queues and IOThread. Both run alternately on the
-//! same disk file. A third definition has libvirt's defaults and a cold page cache; its results are shown but are no metric.
+//! [`block_layer`] compares it with a raw file without a guest. In a guest, it is compared with a disk of one queue without
+//! an IOThread, and the CPU time of its IOThread with that for a raw file. All use the domain definition that Berth creates,
+//! and run in turns. A further one has libvirt's defaults and a cold page cache; its results are shown but are no metric.
+
+mod block_layer;
+mod iothread;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -23,6 +27,9 @@ pub(crate) struct Args {
     /// Run fewer measurements, for a quick look during development
     #[arg(long)]
     quick: bool,
+    /// Measure only this part
+    #[arg(long)]
+    only: Option<Part>,
     /// Guest image, in the format of ./x image tiny --json
     #[arg(long, env = "BERTH_IMAGE_TINY")]
     image: Image,
@@ -32,6 +39,13 @@ pub(crate) struct Args {
     /// Directory for the cluster's files
     #[arg(long, default_value = "target/bench-disk")]
     folder: PathBuf,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, clap::ValueEnum)]
+enum Part {
+    BlockLayer,
+    Iothread,
+    Queues,
 }
 
 /// Memory of the host, in MiB.
@@ -55,24 +69,44 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 
 async fn measure(args: &Args, report: &mut Report) -> Result<()> {
     let real = RealCluster::up(&args.folder, HOST_MIB, &args.image).await?;
-    let ours = real.folder().join("ours.xml");
-    let single = real.folder().join("single.xml");
-    let defaults = real.folder().join("defaults.xml");
-    let console = real.folder().join("console.log");
-    let definition = definition(&real, &args.guest, &console, "").await?;
-    std::fs::write(&ours, &definition)?;
+    let is_wanted = |part| args.only.is_none_or(|only| only == part);
+    if is_wanted(Part::BlockLayer) {
+        block_layer::measure(&real, if args.quick { 3 } else { 9 }, report).await?;
+    }
+    if args.only != Some(Part::BlockLayer) {
+        let (ours, console) = (real.folder().join("ours.xml"), real.folder().join("console.log"));
+        std::fs::write(&ours, definition(&real, &args.guest, &console, "").await?)?;
+        let mut baseline = real.bare()?;
+        // The first guest fills the area, which takes longer.
+        run_guest(&mut baseline, &ours, &console).await?;
+        report.progress("the test area of the disk is filled");
+        if is_wanted(Part::Iothread) {
+            iothread::measure(&real, &mut baseline, &ours, &console, if args.quick { 2 } else { 6 }, report).await?;
+        }
+        if is_wanted(Part::Queues) {
+            measure_queues(args, &mut baseline, ours, &console, report).await?;
+        }
+    }
+    real.down().await
+}
+
+async fn measure_queues(
+    args: &Args,
+    baseline: &mut BareLibvirt,
+    ours: PathBuf,
+    console: &Path,
+    report: &mut Report,
+) -> Result<()> {
+    let (single, defaults) = (ours.with_file_name("single.xml"), ours.with_file_name("defaults.xml"));
+    let definition = std::fs::read_to_string(&ours)?;
     std::fs::write(&single, single_queue(&definition))?;
     std::fs::write(&defaults, libvirt_defaults(&definition))?;
-    let mut baseline = real.bare()?;
-    // The first guest fills the area, which takes longer.
-    run_guest(&mut baseline, &ours, &console).await?;
-    report.progress("the test area of the disk is filled");
     let mut pairs = Vec::new();
     for pair in 0..if args.quick { 2 } else { 12 } {
         // Alternate which one runs first.
         let order = if pair % 2 == 0 { [&ours, &single] } else { [&single, &ours] };
-        let first = run_guest(&mut baseline, order[0], &console).await?;
-        let second = run_guest(&mut baseline, order[1], &console).await?;
+        let first = run_guest(baseline, order[0], console).await?;
+        let second = run_guest(baseline, order[1], console).await?;
         pairs.push(if pair % 2 == 0 { (first, second) } else { (second, first) });
     }
     for (what, of) in [("read", (|rates| rates.reads) as fn(&Rates) -> f64), ("write", |rates| rates.writes)] {
@@ -90,13 +124,12 @@ async fn measure(args: &Args, report: &mut Report) -> Result<()> {
     let mut cold = Vec::new();
     for _ in 0..DEFAULTS {
         std::fs::write("/proc/sys/vm/drop_caches", "3").context("cannot drop the page cache")?;
-        cold.push(run_guest(&mut baseline, &defaults, &console).await?);
+        cold.push(run_guest(baseline, &defaults, console).await?);
     }
     let (reads, writes): (Series, Series) =
         (cold.iter().map(|rates| rates.reads).collect(), cold.iter().map(|rates| rates.writes).collect());
     report.progress(format_args!("libvirt's defaults, cold cache: {reads:.0} reads and {writes:.0} writes per second"));
-    drop(baseline);
-    real.down().await
+    Ok(())
 }
 
 /// The domain definition that Berth creates for a VM with the template `standard`, changed to write the console to a file and
@@ -106,33 +139,15 @@ pub(crate) async fn definition(real: &RealCluster, program: &Path, console: &Pat
         "#cloud-config\nruncmd:\n  - for disk in /dev/vd?; do head -c 4 $disk | grep -q ELF && cat $disk > /tmp/load; done; \
          chmod +x /tmp/load; /tmp/load /dev/$(grep -l 0 /sys/block/vd*/ro | cut -d / -f 4) {AREA} > /dev/console 2>&1\n"
     );
-    let request = v1::CreateVmRequest {
-        write: Some(load::write()),
-        name: "disk".to_owned(),
-        spec: Some(v1::VmSpec {
-            cpus: Some(2),
-            memory_bytes: Some(256 << 20),
-            performance: v1::Performance::Standard.into(),
-            image: IMAGE.to_owned(),
-            disk_size_bytes: Some(1 << 30),
-            user_data: Some(user_data.into_bytes()),
-            ..v1::VmSpec::default()
-        }),
-        boot_disk: Some(v1::BootDiskOptions { storage_class: class.to_owned(), ..Default::default() }),
-        ..v1::CreateVmRequest::default()
+    let spec = v1::VmSpec {
+        cpus: Some(2),
+        memory_bytes: Some(256 << 20),
+        image: IMAGE.to_owned(),
+        disk_size_bytes: Some(1 << 30),
+        user_data: Some(user_data.into_bytes()),
+        ..v1::VmSpec::default()
     };
-    let mut watch = real.watch().await?;
-    let uid = uid_of(real.vms().create_vm(request).await?.into_inner())?;
-    watch.phase(&uid, v1::VmPhase::Running).await?;
-    let stop = v1::StopVmRequest {
-        write: Some(load::write()),
-        name: "disk".to_owned(),
-        force: true,
-        ..v1::StopVmRequest::default()
-    };
-    real.vms().stop_vm(stop).await?;
-    watch.phase(&uid, v1::VmPhase::Stopped).await?;
-    let xml = bare::definition(&real.definition(&uid)?)?;
+    let xml = bare::definition(&create_stopped_vm(real, "disk", spec, class).await?)?;
     // The daemon uses the console socket for its own VM. libvirt derives the console element from the serial port.
     let file = format!("<serial type='file'><source path='{}'/></serial>", console.display());
     let xml = replaced(&xml, "<serial type=", "</serial>", &file)?;
@@ -145,6 +160,40 @@ pub(crate) async fn definition(real: &RealCluster, program: &Path, console: &Pat
         copy.display()
     );
     Ok(xml.replacen("</devices>", &disk, 1))
+}
+
+/// Creates a VM with the template `standard`, and stops it once it has its disk. Returns its domain definition.
+async fn create_stopped_vm(real: &RealCluster, name: &str, spec: v1::VmSpec, class: &str) -> Result<String> {
+    let request = v1::CreateVmRequest {
+        write: Some(load::write()),
+        name: name.to_owned(),
+        spec: Some(v1::VmSpec { performance: v1::Performance::Standard.into(), ..spec }),
+        boot_disk: Some(v1::BootDiskOptions { storage_class: class.to_owned(), ..Default::default() }),
+        ..v1::CreateVmRequest::default()
+    };
+    let mut watch = real.watch().await?;
+    let uid = uid_of(real.vms().create_vm(request).await?.into_inner())?;
+    watch.phase(&uid, v1::VmPhase::Running).await?;
+    let stop = v1::StopVmRequest {
+        write: Some(load::write()),
+        name: name.to_owned(),
+        force: true,
+        ..v1::StopVmRequest::default()
+    };
+    real.vms().stop_vm(stop).await?;
+    watch.phase(&uid, v1::VmPhase::Stopped).await?;
+    real.definition(&uid)
+}
+
+/// The text between the first `from` and the next `to`.
+fn between<'a>(text: &'a str, from: &str, to: &str) -> Option<&'a str> {
+    Some(text.split_once(from)?.1.split_once(to)?.0)
+}
+
+/// The element of the boot disk in a domain definition, and its file.
+fn boot_disk(xml: &str) -> Result<(&str, &str)> {
+    let disk = between(xml, "<disk type='file' device='disk'>", "</disk>").context("the definition has no disk")?;
+    Ok((disk, between(disk, "<source file='", "'").context("the disk has no file")?))
 }
 
 fn single_queue(xml: &str) -> String {

@@ -258,7 +258,7 @@ fn running(entry: &DesiredEntry) -> Option<ObservedDomain> {
         state_since: None,
         cpus: placed.cpus,
         memory: placed.memory,
-        affinity,
+        affinity: Some(affinity),
         pinned_threads: placed.resources.vcpus.iter().copied().collect(),
         cds: Vec::new(),
         devices: Vec::new(),

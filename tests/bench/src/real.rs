@@ -74,15 +74,21 @@ impl RealCluster {
         let scraper = wire::credentials(&scraper.dir)?;
         let channel = wire::channel(&lab.member("c1")?.api_address().to_string(), &operator);
         let real = Self { lab, folder, scraper, channel };
-        let named = timeout(READY, real.know(&digest, size)).await;
+        let named = timeout(READY, real.know(IMAGE, &digest, size)).await;
         named.context("the host did not have the image in time")??;
         Ok(real)
     }
 
-    async fn know(&self, digest: &str, size: u64) -> Result<()> {
+    /// Adds an image from a file whose disk has this size.
+    pub(crate) async fn add_image(&self, name: &str, file: &Path, size: u64) -> Result<()> {
+        let digest = self.lab.add_image(file)?;
+        timeout(READY, self.know(name, &digest, size)).await.context("the host did not have the image in time")?
+    }
+
+    async fn know(&self, name: &str, digest: &str, size: u64) -> Result<()> {
         let request = v1::CreateImageRequest {
             write: Some(load::write()),
-            name: IMAGE.to_owned(),
+            name: name.to_owned(),
             spec: Some(v1::ImageSpec { sha256: digest.to_owned(), virtual_size_bytes: size }),
             ..v1::CreateImageRequest::default()
         };
@@ -162,7 +168,11 @@ impl RealCluster {
 
     /// PID of a VM's QEMU.
     pub(crate) fn qemu(uid: &str) -> Result<i32> {
-        let desired = format!("guest=berth-{uid},");
+        Self::qemu_of_domain(&format!("berth-{uid}"))
+    }
+
+    pub(crate) fn qemu_of_domain(name: &str) -> Result<i32> {
+        let desired = format!("guest={name},");
         for process in std::fs::read_dir("/proc")?.filter_map(Result::ok) {
             let Ok(pid) = process.file_name().to_string_lossy().parse() else { continue };
             let words = std::fs::read(process.path().join("cmdline")).unwrap_or_default();
@@ -170,7 +180,7 @@ impl RealCluster {
                 return Ok(pid);
             }
         }
-        bail!("no QEMU process found for VM {uid}")
+        bail!("no QEMU process found for the domain {name}")
     }
 
     /// Stops the cluster and deletes its files.

@@ -30,6 +30,21 @@ pub fn run_on_server(image: &str, script: &str, files: &[PathBuf]) {
     boot_and_run(&machine::image(image), script, files, |qemu| qemu);
 }
 
+/// Like [`run_on_server`] with two NUMA nodes of 3 GiB and two threads in each core. The first node has the threads 0 to 3,
+/// the second 4 and 5.
+///
+/// # Panics
+/// When the server does not boot, or the script fails.
+pub fn run_on_numa_server(image: &str, script: &str, files: &[PathBuf]) {
+    /// Linux finds the siblings of an AMD CPU only through `topoext`, which QEMU emulates but does not offer, and only
+    /// from Zen's family on.
+    const NODES: &str = "-smp 6,sockets=3,cores=1,threads=2 -m 6G
+        -cpu max,la57=off,family=23,model=1,topoext=on,x-force-features=on
+        -object memory-backend-ram,id=first,size=3G -numa node,memdev=first,cpus=0-3
+        -object memory-backend-ram,id=second,size=3G -numa node,memdev=second,cpus=4-5";
+    boot_and_run(&machine::image(image), script, files, |qemu| qemu.args(NODES.split_whitespace()));
+}
+
 /// Like [`run_on_server`] for two servers at once. A cable connects them at their NICs `52:54:00:00:01:01` and `…:02`.
 /// Each has a watchdog of the kind `i6300esb`.
 ///

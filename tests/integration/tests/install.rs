@@ -9,8 +9,8 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::process::Command;
 
-use berth_integration::server::{run_on_server, run_on_three_servers, run_on_two_servers};
-use berth_integration::{checkout, documented_commands, packages};
+use berth_integration::server::{run_on_numa_server, run_on_server, run_on_three_servers, run_on_two_servers};
+use berth_integration::{checkout, documented_commands, packages, released_program_dir};
 
 const PREPARATION: &str = include_str!("server/common.sh");
 /// The main job of a host, without waiting for a guest.
@@ -152,6 +152,21 @@ fn use_every_feature_on(image: &str) {
     run_on_server(image, &script.concat(), &packages());
 }
 
+/// The host joins with the daemon of the last release, which the script replaces under running VMs.
+fn check_guarantees_on(image: &str) {
+    let commands = first_cluster();
+    let script = [
+        PREPARATION,
+        "echo 1 > /sys/devices/system/node/node1/hugepages/hugepages-1048576kB/nr_hugepages\n",
+        &commands[0],
+        "mv /usr/bin/berth-hostd new-hostd\ninstall /given/berth-hostd /usr/bin\n",
+        &commands[1..4].concat(),
+        include_str!("server/guarantees.sh"),
+    ];
+    let files = [packages(), vec![released_program_dir().join("berth-hostd")]].concat();
+    run_on_numa_server(image, &script.concat(), &files);
+}
+
 fn install_on(image: &str) {
     let scratch = tempfile::tempdir().unwrap();
     let prometheus = scratch.path().join("prometheus.yml");
@@ -210,6 +225,16 @@ fn every_feature_works_on_server_13() {
 #[test]
 fn every_feature_works_on_server_12() {
     use_every_feature_on("server-12");
+}
+
+#[test]
+fn templates_keep_their_word_on_server_13() {
+    check_guarantees_on("server-13");
+}
+
+#[test]
+fn templates_keep_their_word_on_server_12() {
+    check_guarantees_on("server-12");
 }
 
 #[test]

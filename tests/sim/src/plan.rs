@@ -102,6 +102,8 @@ pub enum FaultKind {
     CapacityReduced,
     /// A host's disk is slow.
     SlowDisk,
+    /// A host reports that its guests need more memory than it has.
+    MemoryShort,
     /// libvirt on a host is down; guests keep running.
     LibvirtDown,
     /// libvirt on a host loses some domains and their guests.
@@ -148,7 +150,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds, with their relative frequency.
-    pub(crate) const ALL: [(Self, u64); 29] = [
+    pub(crate) const ALL: [(Self, u64); 30] = [
         (Self::LeaderCrash, 10),
         (Self::LeaderIsolated, 10),
         (Self::FollowerCrash, 5),
@@ -166,7 +168,8 @@ impl FaultKind {
         (Self::LedgerMissing, 3),
         (Self::PowerCut, 6),
         (Self::CapacityReduced, 5),
-        (Self::SlowDisk, 4),
+        (Self::SlowDisk, 2),
+        (Self::MemoryShort, 2),
         (Self::LibvirtDown, 8),
         (Self::DomainsLost, 4),
         (Self::EventsLost, 4),
@@ -254,6 +257,7 @@ impl FaultKind {
             Self::PowerCut => "power cut",
             Self::CapacityReduced => "capacity reduced",
             Self::SlowDisk => "slow disk",
+            Self::MemoryShort => "memory short",
             Self::LibvirtDown => "libvirt down",
             Self::DomainsLost => "domains lost",
             Self::EventsLost => "events lost",
@@ -312,7 +316,7 @@ impl FaultKind {
             Self::HostDisconnected | Self::UplinkCut | Self::DownlinkCut => 500..25_000,
             // Some are long enough for a source to give up.
             Self::PeerLinkCut => 500..35_000,
-            Self::SlowNetwork | Self::SlowDisk => 2000..15_000,
+            Self::SlowNetwork | Self::SlowDisk | Self::MemoryShort => 2000..15_000,
             Self::LedgerMissing | Self::CapacityReduced | Self::DuplicateHost => 3000..25_000,
             // Some are long enough for an operator to confirm the host dead.
             Self::PowerCut => 1000..45_000,

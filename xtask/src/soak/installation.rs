@@ -38,6 +38,8 @@ pub(super) fn server_phases() -> Vec<Phase> {
         tests("Debian 13", "every_feature_works_on_server_13"),
         tests("a pool in Ceph", "pool_in_ceph_works_under_systemd"),
         tests("Debian 12", "every_feature_works_on_server_12"),
+        tests("templates on Debian 13", "templates_keep_their_word_on_server_13"),
+        tests("templates on Debian 12", "templates_keep_their_word_on_server_12"),
         tests("migration", "guests_migrate_between_two_servers"),
         tests("failover", "hung_server_is_reset"),
     ]

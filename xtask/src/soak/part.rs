@@ -65,7 +65,8 @@ impl Part {
             Self::Kube | Self::Storage => 25,
             Self::GuestCluster | Self::Install | Self::Release => 45,
             Self::Properties | Self::Raft => 60,
-            Self::Ceph | Self::Server => 90,
+            Self::Ceph => 90,
+            Self::Server => 120,
             Self::Appliance | Self::Fuzz | Self::Sim => 240,
         }
     }

@@ -5,6 +5,7 @@ use berth_model::image::Image;
 use berth_model::storage::Checksum;
 use berth_model::storage::RbdPool;
 use berth_proto::v1;
+use berth_view::pool::PoolSpecView;
 use berth_view::spec::{ByteAmount, ScheduleSpec};
 use serde_json::json;
 
@@ -51,16 +52,20 @@ pub(super) async fn apply_pool(
     let Some(current) = none_if_not_found(pool::get(session, &name).await)? else {
         let spec =
             spec.to_wire(true).map_err(|reason| Failure::failed(format!("Pool {name}: {reason}")).code("BE-1007"))?;
+        let preallocate = spec.preallocate;
         let request = v1::CreatePoolRequest { write, name: name.clone(), spec: Some(spec) };
         if let Some(answer) =
             change!(session, options, &kind, pool::service_client, create_pool as CreatePool, request)?
         {
             session.print_warnings(&answer.warnings);
+            pool::check_preallocation(preallocate, &answer)?;
             pool::wait_until_checked(session, &name, options.wait_timeout).await?;
         }
         return Ok(Change::Created);
     };
-    let changes = differences("spec", &to_json(&spec)?, &to_json(&current.spec)?);
+    // Output leaves out the default, which a manifest may name.
+    let compared = PoolSpecView { preallocate: Some(current.spec.preallocate.is_some()), ..current.spec.clone() };
+    let changes = differences("spec", &to_json(&spec)?, &to_json(&compared)?);
     let keeps_devices = current.spec.devices.iter().all(|device| spec.devices.contains(device));
     let is_mutable = |field: &str| {
         ["spec.overcommitPercent", "spec.witness", "spec.schedules", "spec.monitors"].contains(&field)

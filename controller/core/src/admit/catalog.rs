@@ -1,7 +1,7 @@
 //! Admission of instance types and preferences.
 
 use berth_model::instancetype::{InstanceTypeSpec, PreferenceSpec};
-use berth_model::vm::{Performance, VmSpec};
+use berth_model::vm::{CpuShape, Performance, VmSpec};
 use berth_model::{Bytes, Uid};
 use berth_state::{Body, Cluster, Rejection};
 
@@ -42,9 +42,9 @@ pub fn create_preference(view: &Cluster, name: &str, overrides: PreferenceSpec, 
             .hint("'berth preference create --help' lists the settings"));
     }
     if (overrides.max_cpus, overrides.max_memory) == (None, None) {
-        spec::merge_tuning(Performance::High, None, &overrides)?;
+        spec::merge_tuning(Performance::High, CpuShape::Cores, None, &overrides)?;
     } else {
-        spec::merge_tuning(Performance::Standard, None, &overrides).map_err(|error| {
+        spec::merge_tuning(Performance::Standard, CpuShape::Cores, None, &overrides).map_err(|error| {
             error.hint("a maximum size and the options of the template 'high' need separate preferences")
         })?;
         spec::check_size_limits(overrides.max_cpus.unwrap_or(1), overrides.max_memory.unwrap_or(VmSpec::MIN_MEMORY))

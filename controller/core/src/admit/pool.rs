@@ -27,6 +27,7 @@ pub struct CreatePool {
     pub user: String,
     /// 0 means the default.
     pub overcommit_percent: u32,
+    pub preallocates: bool,
 }
 
 /// Request to change a pool; not validated. What is empty stays as it is.
@@ -59,7 +60,8 @@ fn invalid(field: &str, value: &str, problem: &str) -> Error {
 }
 
 pub fn create_pool(view: &Cluster, request: &CreatePool, random: u128) -> Result<Body, Error> {
-    let CreatePool { name, kind, location, devices, region, secret, monitors, user, overcommit_percent } = request;
+    let CreatePool { name, kind, location, devices, region, secret, monitors, user, overcommit_percent, preallocates } =
+        request;
     let pool = NewObject::new(Uid::from_bits(random), Name::default_project(), parse_name("pool name", name)?);
     let kind = match kind.to_ascii_lowercase().as_str() {
         "directory" => PoolKind::Directory { path: parse_path(location)? },
@@ -104,6 +106,7 @@ pub fn create_pool(view: &Cluster, request: &CreatePool, random: u128) -> Result
         ("secret", kind.secret().is_none() && !secret.is_empty()),
         ("monitors", !is_rbd && !monitors.is_empty()),
         ("user", !is_rbd && !user.is_empty()),
+        ("preallocate", *preallocates && !kind.has_overlays()),
     ];
     if let Some((field, _)) = misplaced.iter().find(|(_, is_misplaced)| *is_misplaced) {
         return Err(Error::invalid(
@@ -112,10 +115,12 @@ pub fn create_pool(view: &Cluster, request: &CreatePool, random: u128) -> Result
         ));
     }
     let overcommit_percent = match *overcommit_percent {
+        0 if *preallocates => 100,
         0 => PoolSpec::DEFAULT_OVERCOMMIT_PERCENT,
         percent => check_overcommit(percent)?,
     };
-    Ok(StorageCommand::CreatePool { pool, spec: PoolSpec { kind, overcommit_percent } }.into())
+    Ok(StorageCommand::CreatePool { pool, spec: PoolSpec { kind, overcommit_percent, preallocates: *preallocates } }
+        .into())
 }
 
 fn require_secret(view: &Cluster, name: &str) -> Result<SecretRef, Error> {

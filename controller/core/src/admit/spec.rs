@@ -3,7 +3,7 @@
 use berth_model::image::{Image, ImageRef};
 use berth_model::instancetype::PreferenceSpec;
 use berth_model::vm::{
-    DeviceDemand, Guest, GuestSystem, NumaPolicy, Performance, SeedFormat, SmtPolicy, Tuning, VmSpec,
+    CpuShape, DeviceDemand, Guest, GuestSystem, NumaPolicy, Performance, SeedFormat, SmtPolicy, Tuning, VmSpec,
     budget::MachineLimitExceeded,
 };
 use berth_model::{Bytes, Meta, Millis, Name, PageSize};
@@ -91,9 +91,15 @@ pub(super) fn find_preference(
     Ok(Some((found.meta.name.clone(), found.spec)))
 }
 
+/// The CPU shape of a VM that gets this template and names none.
+pub(super) fn default_cpu_shape(view: &Cluster, performance: Performance) -> CpuShape {
+    if performance.is_pinned() && view.has_enforced_templates() { CpuShape::Host } else { CpuShape::Cores }
+}
+
 /// Merges the settings: overrides of the VM take precedence over the preference, and both over the template.
 pub(super) fn merge_tuning(
     performance: Performance,
+    default_shape: CpuShape,
     preference: Option<&(Name, PreferenceSpec)>,
     overrides: &PreferenceSpec,
 ) -> Result<Tuning, Error> {
@@ -111,7 +117,7 @@ pub(super) fn merge_tuning(
             .dedicated_iothreads
             .or(preferred.dedicated_iothreads)
             .unwrap_or(base.dedicated_iothreads),
-        cpu_shape: overrides.cpu_shape.or(preferred.cpu_shape).unwrap_or(base.cpu_shape),
+        cpu_shape: overrides.cpu_shape.or(preferred.cpu_shape).unwrap_or(default_shape),
         max_cpus: overrides.max_cpus.or(preferred.max_cpus).unwrap_or(base.max_cpus),
         max_memory: overrides.max_memory.or(preferred.max_memory).unwrap_or(base.max_memory),
     };
@@ -193,7 +199,7 @@ pub(super) fn resolve_drives(view: &Cluster, project: &Name, media: &[String]) -
 
 /// The first setting that only a pinned VM can have.
 fn pinned_only_setting(tuning: &Tuning) -> Option<(&'static str, String)> {
-    let Tuning { pages, smt, numa, dedicated_emulator, dedicated_iothreads, cpu_shape: _, max_cpus: _, max_memory: _ } =
+    let Tuning { pages, smt, numa, dedicated_emulator, dedicated_iothreads, cpu_shape, max_cpus: _, max_memory: _ } =
         *tuning;
     if pages != PageSize::Small {
         return Some(("pages", pages.to_string()));
@@ -203,6 +209,9 @@ fn pinned_only_setting(tuning: &Tuning) -> Option<(&'static str, String)> {
     }
     if numa != NumaPolicy::Fewest {
         return Some(("numa", numa.to_string()));
+    }
+    if cpu_shape == CpuShape::Host {
+        return Some(("cpu_shape", cpu_shape.to_string()));
     }
     if dedicated_emulator {
         return Some(("dedicated_emulator", "true".into()));
@@ -215,6 +224,7 @@ fn has_override(field: &str, overrides: &PreferenceSpec) -> bool {
         "pages" => overrides.pages.is_some(),
         "smt" => overrides.smt.is_some(),
         "numa" => overrides.numa.is_some(),
+        "cpu_shape" => overrides.cpu_shape.is_some(),
         "dedicated_emulator" => overrides.dedicated_emulator.is_some(),
         _ => overrides.dedicated_iothreads.is_some(),
     }

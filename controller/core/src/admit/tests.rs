@@ -45,7 +45,7 @@ fn defaults_are_expanded_into_the_spec() {
         memory: Bytes::mib(128),
         preference: None,
         performance: Performance::High,
-        tuning: Tuning::of(Performance::High),
+        tuning: Tuning { cpu_shape: berth_model::vm::CpuShape::Host, ..Tuning::of(Performance::High) },
         guest: Guest::defaults(),
         devices: Vec::new(),
         nics: vec![NicSpec::in_default_network()],

@@ -7,7 +7,7 @@ use berth_model::image::ImageRef;
 use berth_model::instancetype::PreferenceSpec;
 use berth_model::mobility::VmMobility;
 use berth_model::placement::Rules;
-use berth_model::vm::{Guest, Machine, Performance, RunStrategy, Vm, VmSpec};
+use berth_model::vm::{CpuShape, Guest, Machine, Performance, RunStrategy, Vm, VmSpec};
 use berth_model::volume::{VolumeSource, VolumeSpec};
 use berth_model::{Bytes, Meta, Name, Uid, VmUid};
 use berth_state::storage::{BootContent, BootDisk, NewObject, StorageCommand};
@@ -132,7 +132,12 @@ fn build_spec(view: &Cluster, request: &CreateVm, image: Option<ImageRef>) -> Re
         cpus,
         memory,
         performance,
-        tuning: spec::merge_tuning(performance, preference.as_ref(), &request.tuning)?,
+        tuning: spec::merge_tuning(
+            performance,
+            spec::default_cpu_shape(view, performance),
+            preference.as_ref(),
+            &request.tuning,
+        )?,
         guest: Guest {
             has_blank_disk,
             has_file_disks: !request.file_disks.is_empty(),
@@ -462,9 +467,13 @@ fn update_tuning(
     new_values: &CreateVm,
     spec: &mut VmSpec,
 ) -> Result<(), Error> {
+    let previous_performance = spec.performance;
     if requested_fields.contains("performance") {
         spec.performance = new_values.performance.unwrap_or(Performance::High);
     }
+    // A guest that sees whole cores keeps them: its licences may count cores, and it may be older than the other shape.
+    let keeps_cores = spec.performance == previous_performance && spec.tuning.cpu_shape == CpuShape::Cores;
+    let default_shape = if keeps_cores { CpuShape::Cores } else { spec::default_cpu_shape(view, spec.performance) };
     let preference_name = if requested_fields.contains("preference") {
         new_values.preference.as_deref()
     } else {
@@ -472,7 +481,7 @@ fn update_tuning(
     };
     let preference = spec::find_preference(view, preference_name)?;
     let overrides = if requested_fields.contains("tuning") { new_values.tuning } else { PreferenceSpec::default() };
-    spec.tuning = spec::merge_tuning(spec.performance, preference.as_ref(), &overrides)?;
+    spec.tuning = spec::merge_tuning(spec.performance, default_shape, preference.as_ref(), &overrides)?;
     spec.preference = preference.map(|(name, _)| name);
     Ok(())
 }

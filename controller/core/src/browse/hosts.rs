@@ -138,8 +138,9 @@ impl HostRow {
 }
 
 /// Conditions of hosts that an operator should mend when they are false. Others describe a choice, such as `PagesMerged`.
-const REQUIRED_CONDITIONS: [&str; 7] = [
+const REQUIRED_CONDITIONS: [&str; 8] = [
     Host::SCAN_CONDITION,
+    Host::MEMORY_CONDITION,
     Host::RENEWAL_CONDITION,
     "KvmUsable",
     "NetworksReady",

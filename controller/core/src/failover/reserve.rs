@@ -194,7 +194,7 @@ impl Sizing {
         }
         demand.add(Resource::Cpus, spec.booked_shared_cpu(self.overcommit));
         demand.add(Resource::of_pages(spec.page_size()), spec.booked_memory(self.overcommit).0);
-        demand.add(Resource::Memory, spec.memory_overhead().0);
+        demand.add(Resource::Memory, spec.memory_overhead_with_tables().0);
         demand
     }
 }

@@ -234,8 +234,8 @@ impl MigrationQueue {
                     limits.per_cluster, limits.per_host
                 )
             }
-            // Rebalancing and renewal search again rather than wait with an outdated plan.
-            Outlook::Later if !matches!(migration.cause, MigrationCause::Rebalance | MigrationCause::Renewal) => {
+            // The leader's own causes search again rather than wait with an outdated plan.
+            Outlook::Later if matches!(migration.cause, MigrationCause::Request | MigrationCause::Drain) => {
                 let since = self.blocked.get(&uid).and_then(|blocked| blocked.since).unwrap_or(now);
                 self.blocked.insert(uid, Blocked { since: Some(since), next_search_at });
                 if now.0 - since.0 >= MAX_BLOCKED.0 {

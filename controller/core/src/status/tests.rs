@@ -1,11 +1,11 @@
 //! Tests of the status for every state of a VM and its host.
 
-use berth_model::host::Liveness;
+use berth_model::host::{Host, Liveness};
 use berth_model::session::{Report, VmReport};
 use berth_model::testing::{MachineShape, full_report, host_uid, name, observed, vm_spec};
 use berth_model::vm::{Accelerator, DomainState, Observed, RunEnd, RunStrategy, StopReason, VmPhase, VmStatus};
 use berth_model::{Bytes, Condition, ConditionStatus, Epoch, HostUid, Timestamp, VmUid};
-use berth_state::testing::{World, delete_vm_command, report_host_command};
+use berth_state::testing::{World, delete_vm_command, report_condition_command, report_host_command};
 use berth_state::{Body, Precondition};
 
 use super::{derive_vm_status, host_conditions};
@@ -273,4 +273,21 @@ fn vm_on_a_host_without_a_scan_is_unknown_and_unchanged() {
         assert_eq!(phase_and_message(&world, vm).0, phase);
         assert_eq!(crate::admit::rename_vm(&world.cluster, &target, "new").err().map(|error| error.code), code);
     }
+}
+
+#[test]
+fn pinned_vm_shows_what_can_disturb_it() {
+    let mut world = World::new();
+    let host = world.add_host(1, MachineShape { threads_per_core: 2, ..MachineShape::with_cores(4) }.inventory());
+    let [whole, half] = [(1, vec![0, 4]), (2, vec![1])].map(|(number, threads)| {
+        let vm = world.add_vm(number, vm_spec(u32::try_from(threads.len()).unwrap(), Bytes::mib(64)));
+        world.assign(vm, host, threads, 0);
+        vm
+    });
+    let reason = |world: &World, vm| condition(&status(world, vm), "Isolated").map(|found| found.reason);
+    assert_eq!(reason(&world, whole), None, "a host of an older release does not tell");
+    world.apply_ok(report_condition_command(1, Host::ISOLATION_CONDITION, None));
+    assert_eq!([whole, half].map(|vm| reason(&world, vm).unwrap()), ["Alone", "SharedCores"]);
+    world.apply_ok(report_condition_command(1, Host::ISOLATION_CONDITION, Some("Interrupts")));
+    assert_eq!(reason(&world, whole).unwrap(), "Interrupts");
 }

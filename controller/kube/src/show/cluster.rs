@@ -108,7 +108,7 @@ pub(super) fn preference(Preference { meta, spec }: &Preference) -> Value {
     let mut preference = json!({"metadata": native(meta)["metadata"], "spec": {}});
     if let Some(shape) = spec.cpu_shape {
         preference["spec"]["cpu"]["preferredCPUTopology"] =
-            if shape == CpuShape::Cores { "cores" } else { "sockets" }.into();
+            if shape == CpuShape::Sockets { "sockets" } else { "cores" }.into();
     }
     if let Some(firmware @ (Firmware::Uefi | Firmware::SecureBoot)) = spec.guest.firmware {
         preference["spec"]["firmware"]["preferredEfi"] = json!({"secureBoot": firmware == Firmware::SecureBoot});

@@ -191,10 +191,16 @@ fn set_size(request: &mut CreateVm, domain: &Value, annotations: &Value) -> Resu
     if pages.is_some() && !performance.is_pinned() {
         return Err(Status::invalid(&hugepages_field, "hugepages need cpu.dedicatedCpuPlacement"));
     }
+    let cpu_shape = if per_socket == 1 && sockets.max(max_sockets) > Some(1) {
+        Some(CpuShape::Sockets)
+    } else {
+        // Cores without threads are a topology. With threads or with nothing, the guest sees what its host has.
+        (performance.is_pinned() && cores.is_some() && threads <= Some(1)).then_some(CpuShape::Cores)
+    };
     request.performance = Some(performance);
     request.tuning = PreferenceSpec {
         pages: Some(pages.unwrap_or(PageSize::Small)),
-        cpu_shape: (per_socket == 1 && sockets.max(max_sockets) > Some(1)).then_some(CpuShape::Sockets),
+        cpu_shape,
         dedicated_emulator: cpu["isolateEmulatorThread"].as_bool(),
         max_cpus: max_sockets.map(|sockets| sockets.saturating_mul(per_socket)),
         max_memory: quantity::parse(&memory["maxGuest"]).map(|bytes| Bytes(whole_mib(bytes))),

@@ -229,6 +229,7 @@ fn host_fit(host: &Host, constraints: &HostConstraints) -> HostFit {
     HostFit {
         is_eligible: counts,
         is_schedulable: counts
+            && check_memory(host).is_ok()
             && check_guest_support(host, constraints.guest, constraints.needs_hardware_support).is_ok()
             && check_routing(host, constraints.has_prefixes).is_ok()
             && machine_refusal(host, &constraints.machine).is_none()
@@ -251,6 +252,11 @@ pub(crate) fn check_schedulable(host: &Host) -> Result<(), Refusal> {
 /// Digest and virtual size of the images that a VM needs on its host.
 fn required_images(spec: &VmSpec) -> impl Iterator<Item = (Sha256Digest, Bytes)> {
     spec.images().map(|image| (image.sha256, image.virtual_size))
+}
+
+/// Unlike a cordon, this may last for seconds, so the host's topology domains still count for spread rules.
+fn check_memory(host: &Host) -> Result<(), Refusal> {
+    host.failed_condition(Host::MEMORY_CONDITION).map_or(Ok(()), |_| Err(Refusal::OutOfMemory))
 }
 
 /// Whether VMs on the host can have the features that the guest needs.
@@ -318,6 +324,7 @@ pub fn is_permitted_by_rules(host: &Host, rules: &Rules) -> bool {
 /// Checks everything but capacity and rules about other VMs.
 pub(crate) fn filter_host(host: &Host, overbooked: Option<&String>, spec: &VmSpec) -> Result<(), Refusal> {
     check_schedulable(host)?;
+    check_memory(host)?;
     if let Some(reason) = overbooked {
         return Err(Refusal::Overbooked(reason.clone()));
     }

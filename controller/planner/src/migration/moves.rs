@@ -229,6 +229,7 @@ fn outlook_of(index: &PlannerIndex, vm: &Vm, row: usize, refusal: &Refusal) -> O
         | Refusal::Awaited
         | Refusal::NotAlive(_)
         | Refusal::Cordoned
+        | Refusal::OutOfMemory
         | Refusal::Overbooked(_)
         | Refusal::ImageMissing
         | Refusal::ImageRefused(_)

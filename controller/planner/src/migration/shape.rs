@@ -66,7 +66,7 @@ impl GuestShape {
         let mut in_order = vec![ThreadId(0); node_of_thread.len()];
         for node in node_of_thread.iter().collect::<BTreeSet<_>>() {
             let positions: Vec<usize> = (0..in_order.len()).filter(|at| node_of_thread[*at] == *node).collect();
-            select_threads(layout, free, *node, to_u32(positions.len()), demand.smt, &mut taken);
+            select_threads(layout, free, *node, to_u32(positions.len()), demand, &mut taken);
             for (position, thread) in positions.into_iter().zip(taken.assigned.drain(..)) {
                 in_order[position] = thread;
             }
@@ -86,7 +86,7 @@ impl GuestShape {
             node_count: to_u32(node_of_cell.iter().chain(&node_of_thread).collect::<BTreeSet<_>>().len()),
             cache_count: taken.cache_count(),
             leftover_cpu: free.shared_cpu - exclusive_cpu,
-            resources: build_resources(layout, demand, taken, 0, memory, Vec::new()),
+            resources: build_resources(layout, free, demand, taken, 0, memory, Vec::new()),
         })
     }
 

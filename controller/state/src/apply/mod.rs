@@ -25,6 +25,7 @@ mod resize;
 mod sealing;
 mod secret;
 mod storage;
+mod table_cache;
 mod time;
 mod update;
 mod vm;

@@ -182,10 +182,15 @@ fn resized_resources(cluster: &Cluster, vm: &Vm, current: &Assignment, to: &VmSp
     let mut others = HostBookings::clone(&cluster.occupied_resources(current.host));
     others.release(vm.uid(), &current.resources);
     let (inventory, ratios, page) = (&host.inventory, host.spec.overcommit, to.page_size());
+    let for_tables = if cluster.has_enforced_templates() {
+        current.resources.overhead.saturating_sub(from.memory_overhead())
+    } else {
+        berth_model::Bytes(0)
+    };
     // Over-subscription ratios that changed since the placement do not reduce what is booked.
     let mut resources = Resources {
         shared_cpu: current.resources.shared_cpu.max(to.booked_shared_cpu(ratios)),
-        overhead: current.resources.overhead.max(to.memory_overhead()),
+        overhead: current.resources.overhead.max(to.memory_overhead().saturating_add(for_tables)),
         ..current.resources.clone()
     };
     let has = resources.memory.iter().fold(0_u64, |sum, part| sum.saturating_add(part.count));

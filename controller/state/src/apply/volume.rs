@@ -10,7 +10,7 @@ use berth_model::vm::{DetachingDevice, Vm};
 use berth_model::volume::{Disk, DiskBus, IoLimits, Volume, VolumeSpec};
 use berth_model::{Bytes, Epoch, HostUid, Meta, Name, Stamp, Timestamp, VmUid, VolumeUid};
 
-use super::{check_revision, hotplug, migration, storage, vm};
+use super::{check_revision, hotplug, migration, storage, table_cache, vm};
 use crate::cluster::Cluster;
 use crate::command::Precondition;
 use crate::outcome::{Change, Outcome, Rejection};
@@ -116,6 +116,7 @@ pub(super) fn update(
         && let Some(disk) = vm.spec.disks.iter_mut().find(|disk| disk.volume == uid)
     {
         disk.spec = spec;
+        table_cache::book(cluster, &mut vm);
         cluster.put_vm(changes, |_| vm);
     }
     Ok(Outcome::Volume(uid))
@@ -211,6 +212,7 @@ pub(super) fn attach(
     }
     vm.detaching.retain(|assignment| *assignment != DetachingDevice::Disk(volume_uid));
     hotplug::count_device_change(&mut vm);
+    table_cache::book(cluster, &mut vm);
     set_owner(cluster, changes, volume_uid, Some(uid), host);
     cluster.put_vm(changes, |_| vm);
     Ok(Outcome::Vm(uid))

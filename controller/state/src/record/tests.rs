@@ -13,6 +13,7 @@ mod pool_images;
 mod rbd;
 pub(super) mod samples;
 mod storage;
+mod templates;
 mod time;
 mod updates;
 mod web_sessions;

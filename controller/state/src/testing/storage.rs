@@ -99,7 +99,7 @@ impl World {
             ("san", PoolKind::Block { devices: vec!["lun-1".into(), "lun-2".into()] }),
             ("vault", PoolKind::BackupDirectory { path: "/mnt/vault".into() }),
         ] {
-            let spec = PoolSpec { kind, overcommit_percent: 100 };
+            let spec = PoolSpec { kind, overcommit_percent: 100, preallocates: false };
             world.apply_ok(StorageCommand::CreatePool { pool: new_object(object_name), spec }.into());
         }
         for number in [1, 2] {

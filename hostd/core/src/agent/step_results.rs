@@ -39,7 +39,7 @@ impl Agent {
         progress.has_leftovers = None;
         if !matches!((&step, outcome), (Step::Prepare(_), StepResult::Done)) {
             progress.last_stale_scan = self.scans.last_started;
-            // All shared-CPU VMs are moved together, and one scan shows them all.
+            // All VMs are moved together, and one scan shows them all.
             let is_repin = |step: &Step| matches!(step, Step::Repin { .. });
             if is_repin(&step) && self.in_flight_steps.values().any(|other| is_repin(&other.step)) {
                 self.scans.schedule_soon(now);

@@ -16,7 +16,7 @@ use crate::ledger::Ledger;
 use crate::shared_cpus::CpuAffinity;
 use crate::testing::{
     SHARED_CPU_VM, absent_entry, always_entry, cluster, desired_vm, halted_entry, host, images, inventory,
-    now_at_millis, observed_domain, present_entry, restarted_entry, running_domain, stopped_domain, vm,
+    now_at_millis, observed_domain, present_entry, restarted_entry, running_domain, stopped_domain, threads, vm,
 };
 
 /// A host in a good state, which the tests then change.
@@ -261,13 +261,16 @@ fn unusable_image_blocks_start() {
 
 /// The shared-CPU VM, running, with its virtual CPUs on these threads.
 fn shared_cpu_domain(vcpus: &str) -> ObservedDomain {
-    let affinity = CpuAffinity { vcpus: vcpus.parse().unwrap(), qemu_threads: "0".parse().unwrap() };
+    let affinity =
+        CpuAffinity { vcpus: Some(threads(vcpus)), emulator: threads(vcpus), iothreads: Some(threads(vcpus)) };
     ObservedDomain { affinity: Some(affinity), ..running_domain(SHARED_CPU_VM, 5) }
 }
 
 fn repin_targets(host: &Host) -> Vec<String> {
     let repin = |step: &Step| match step {
-        Step::Repin { vm: moved, affinity } if *moved == vm(SHARED_CPU_VM) => Some(affinity.vcpus.to_string()),
+        Step::Repin { vm: moved, affinity } if *moved == vm(SHARED_CPU_VM) => {
+            affinity.vcpus.as_ref().map(ToString::to_string)
+        }
         _ => None,
     };
     host.plan().steps.iter().filter_map(repin).collect()
@@ -303,10 +306,21 @@ fn shared_cpu_vm_is_moved_off_pinned_threads() {
 fn shared_cpu_vm_starts_off_pinned_threads() {
     let plan = Host::new(&[always_entry(SHARED_CPU_VM, 5), always_entry(3, 6)], vec![running_domain(3, 6)]).plan();
     let [Step::Prepare(domain)] = &plan.steps[..] else { panic!("{plan:?}") };
-    assert_eq!(domain.affinity.as_ref().unwrap().vcpus.to_string(), "1-2");
+    assert_eq!(domain.affinity.vcpus, Some(threads("1-2")));
     let pinned = Host::new(&[always_entry(1, 5)], vec![]).plan();
     let [Step::Prepare(domain)] = &pinned.steps[..] else { panic!("{pinned:?}") };
-    assert_eq!(domain.affinity, None);
+    assert_eq!(domain.affinity.vcpus, None);
+}
+
+#[test]
+fn qemu_threads_on_the_reserve_are_moved_without_a_restart() {
+    for (number, vcpus, expected) in [(1, None, "0,2-3"), (SHARED_CPU_VM, Some(threads("1-3")), "1-3")] {
+        let on_reserve = CpuAffinity { vcpus: vcpus.clone(), emulator: threads("0"), iothreads: Some(threads("0")) };
+        let domain = ObservedDomain { affinity: Some(on_reserve), ..running_domain(number, 5) };
+        let affinity = CpuAffinity { vcpus, emulator: threads(expected), iothreads: Some(threads(expected)) };
+        let plan = Host::new(&[always_entry(number, 5)], vec![domain]).plan();
+        assert_eq!(plan.steps, [Step::Repin { vm: vm(number), affinity }]);
+    }
 }
 
 #[test]

@@ -18,7 +18,7 @@
     <memnode cellid="1" mode="strict" nodeset="1"/>
   </numatune>
   <vcpu placement="static">8</vcpu>
-  <iothreads>1</iothreads>
+  <iothreads>2</iothreads>
   <cputune>
     <vcpupin vcpu="0" cpuset="4"/>
     <vcpupin vcpu="1" cpuset="5"/>
@@ -30,6 +30,7 @@
     <vcpupin vcpu="7" cpuset="11"/>
     <emulatorpin cpuset="0-1"/>
     <iothreadpin iothread="1" cpuset="1"/>
+    <iothreadpin iothread="2" cpuset="1"/>
   </cputune>
   <os>
     <type arch="x86_64" machine="pc-q35-7.2">hvm</type>

@@ -9,8 +9,8 @@
   <vcpu placement="static" cpuset="2-15">4</vcpu>
   <iothreads>1</iothreads>
   <cputune>
-    <emulatorpin cpuset="0-1"/>
-    <iothreadpin iothread="1" cpuset="0-1"/>
+    <emulatorpin cpuset="2-15"/>
+    <iothreadpin iothread="1" cpuset="2-15"/>
   </cputune>
   <os>
     <type arch="x86_64" machine="pc-q35-7.2">hvm</type>

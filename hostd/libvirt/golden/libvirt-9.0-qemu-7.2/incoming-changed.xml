@@ -7,8 +7,8 @@
   </metadata>
   <iothreads>1</iothreads>
   <cputune>
-    <emulatorpin cpuset="0-1"/>
-    <iothreadpin iothread="1" cpuset="0-1"/>
+    <emulatorpin cpuset="2-15"/>
+    <iothreadpin iothread="1" cpuset="2-15"/>
   </cputune>
   <on_poweroff>destroy</on_poweroff>
   <on_reboot>restart</on_reboot>

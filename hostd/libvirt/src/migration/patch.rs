@@ -59,15 +59,18 @@ pub(super) fn patch(source_xml: &str, booking: &Booking<'_>) -> Result<Patched, 
         require_same(&format!("the {name}"), source.text_of(name), own.text_of(name))?;
     }
     check_memory(&source, booking)?;
-    let is_replaced =
-        |part: &Element| FROM_SOURCE.contains(&part.name()) || ["vcpu", "os", "devices"].contains(&part.name());
+    let is_replaced = |part: &Element| {
+        FROM_SOURCE.contains(&part.name()) || ["vcpu", "os", "devices", "qemu:commandline"].contains(&part.name())
+    };
+    let is_passthrough = source.attribute_of("cpu", "mode") == Some("host-passthrough");
     let domain = own
         .without_content()
         .children(own.elements().iter().filter(|part| !is_replaced(part)).cloned())
         .children(source.copies_of(&FROM_SOURCE))
         .child(vcpus(&source, booking)?)
         .child(os(&source, unchecked, booking)?)
-        .child(devices(&source, booking)?);
+        .child(devices(&source, booking)?)
+        .children(crate::xml::cpu::polling_arguments(booking.spec, is_passthrough));
 
     check_user(unchecked, booking)?;
 
@@ -181,7 +184,7 @@ fn check_memory(source: &Element, booking: &Booking<'_>) -> Result<(), Rejection
         require_at_most("the maximum memory in KiB", Some(maximum), spec.max_memory.0 / 1024 + MEMORY_ALIGNMENT_KIB)?;
     }
     // The pages of a pinned VM are booked for each of its nodes.
-    if spec.affinity.is_none() {
+    if spec.affinity.vcpus.is_none() {
         let booked_cells = cell_sizes(booking.domain)?;
         if cells.len().max(1) != booked_cells.len().max(1) {
             return Err(differs("the number of NUMA nodes", cells.len().max(1), booked_cells.len().max(1)));

@@ -23,6 +23,8 @@ use super::{
 use crate::block::{LiveDisk, query_device, read_disks, unexpected};
 use crate::execute::{LibvirtBackend, TpmStatePolicy};
 use crate::inspect::DomainAccessError;
+use crate::xml::cpu::QEMU_ARGUMENTS;
+use crate::xml::disk::TABLE_CACHE;
 use crate::{ffi, metadata};
 
 /// Libvirt has no event for the end of an aborted migration.
@@ -87,7 +89,7 @@ impl LibvirtBackend {
         let detects_zeroes = version >= FIRST_LIBVIRT_WITH_ZERO_DETECTION;
         let outgoing =
             Outgoing { backend: self.clone(), vm, client, domain, settings, sockets, copied_disks, detects_zeroes };
-        Ok((outgoing, Offer { xml, cookie }))
+        Ok((outgoing, Offer { xml: without_settings_of_host(&xml), cookie }))
     }
 
     /// The progress of the VM's outgoing migration; none if it has none.
@@ -223,6 +225,19 @@ fn figures(statistics: &BTreeMap<String, u64>) -> MigrationFigures {
         throttle_percent: count("auto_converge_throttle"),
         downtime: None,
     }
+}
+
+/// Removes what every target chooses for itself, and what those of release 0.3 would reject.
+pub(super) fn without_settings_of_host(xml: &str) -> String {
+    let Ok(document) = roxmltree::Document::parse(xml) else { return xml.to_owned() };
+    let is_of_host =
+        |node: &roxmltree::Node<'_, '_>| node.has_tag_name(TABLE_CACHE) || node.has_tag_name(QEMU_ARGUMENTS);
+    let (mut kept, mut from) = (String::new(), 0);
+    for range in document.descendants().filter(is_of_host).map(|node| node.range()) {
+        kept.push_str(&xml[from..range.start.max(from)]);
+        from = range.end.max(from);
+    }
+    kept + &xml[from..]
 }
 
 #[cfg(test)]

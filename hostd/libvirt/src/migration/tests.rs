@@ -58,7 +58,14 @@ impl Target {
                 Disk { volume, name, bus, read_only: false, serial: None, spec: empty_volume_spec(Bytes::mib(1)) };
             spec.devices.push(Device::Disk(disk));
             let (path, io_support) = (format!("/volumes/{number}").into(), files.io_support);
-            let file = VolumeFile { path, base_image: None, kind: DiskKind::Qcow2File, sector_size: 512, io_support };
+            let file = VolumeFile {
+                path,
+                base_image: None,
+                kind: DiskKind::Qcow2File,
+                sector_size: 512,
+                io_support,
+                is_preallocated: false,
+            };
             files.volumes.push(file);
         }
         let mut target = Self::new(spec, files);
@@ -278,4 +285,17 @@ fn only_flags_of_the_topology_are_adapted_to_another_qemu() {
     assert_eq!(has_flag_after(LibvirtRelease::Libvirt9Qemu7, "extra features: ht"), Some(true));
     assert_eq!(has_flag_after(NEWEST, "missing features: ht,pclmuldq"), Some(false));
     assert_eq!(has_flag_after(NEWEST, "missing features: pclmuldq"), None);
+}
+
+#[test]
+fn offer_has_no_table_cache_and_no_arguments() {
+    let original = recorded(NEWEST, "uefi.xml");
+    let cache = "><metadata_cache><max_size unit='bytes'>1</max_size></metadata_cache></driver>";
+    let arguments = "<q:commandline xmlns:q='qemu'><q:arg value='-global'/></q:commandline></domain>";
+    let driver = original.find("<driver name='qemu'").unwrap();
+    let end = driver + original[driver..].find("/>").unwrap();
+    let with_both = [&original[..end], cache, &original[end + 2..]].concat().replace("</domain>", arguments);
+    assert!(allowed::domain(&with_both).is_err());
+    let offered = allowed::domain(&source::without_settings_of_host(&with_both)).unwrap();
+    assert_eq!(offered.render(), allowed::domain(&original).unwrap().render());
 }

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use berth_host::step::DomainSpec;
-use berth_model::VolumeUid;
-use berth_model::vm::{BootDevice, budget};
+use berth_model::vm::{BootDevice, TableCache, budget};
 use berth_model::volume::{Disk, DiskBus, IoLimits};
+use berth_model::{Bytes, VolumeUid};
 
 use super::slots::{MODEL_ON_BRIDGE, PciSlot};
 use super::{BaseImage, DiskFormat, Iothreads, RenderError, VmFiles, hardware, no_relabel, require_absolute};
@@ -16,6 +16,8 @@ use crate::element::Element;
 /// Prefix of the alias of a volume's disk, followed by the volume's UID. libvirt keeps user-defined aliases only if they
 /// start with `ua-`.
 const ALIAS_PREFIX: &str = "ua-vol-";
+
+pub(crate) const TABLE_CACHE: &str = "metadata_cache";
 
 /// The alias of a volume's disk, which identifies it in the running domain and in the definition.
 pub(crate) fn alias(volume: VolumeUid) -> String {
@@ -61,6 +63,8 @@ pub struct VolumeFile {
     /// In bytes: 512 or 4096.
     pub sector_size: u32,
     pub io_support: HostIoSupport,
+    /// Whether its space is reserved. What the guest discards is then kept.
+    pub is_preallocated: bool,
 }
 
 /// How the data of a disk is stored.
@@ -92,6 +96,15 @@ impl DiskKind {
         )
     }
 
+    /// The cache for this much of tables, if QEMU's default is too small for them.
+    fn table_cache(&self, tables: Bytes) -> Option<Element> {
+        const DEFAULT_OF_QEMU: Bytes = Bytes::mib(32);
+        /// The same setting covers the reference counts.
+        const FOR_REFERENCE_COUNTS: Bytes = Bytes::mib(1);
+        let size = Element::with_text("max_size", tables.0 + FOR_REFERENCE_COUNTS.0).attr("unit", "bytes");
+        (*self == Self::Qcow2File && tables > DEFAULT_OF_QEMU).then(|| Element::new(TABLE_CACHE).child(size))
+    }
+
     fn source(&self, path: &Path) -> Result<Element, RenderError> {
         match self {
             Self::Qcow2File => source(path),
@@ -102,9 +115,9 @@ impl DiskKind {
 }
 
 /// Renders the target of a mirror. QEMU needs the size of the source, so only `length` bytes of a larger device are used.
-pub(crate) fn mirror_target(file: &VolumeFile, length: Option<u64>) -> Result<String, RenderError> {
+pub(crate) fn mirror_target(file: &VolumeFile, length: Option<u64>, tables: Bytes) -> Result<String, RenderError> {
     let source = file.kind.source(&file.path)?.children(length.map(slices));
-    let driver = Element::new("driver").attr("type", file.kind.format());
+    let driver = Element::new("driver").attr("type", file.kind.format()).children(file.kind.table_cache(tables));
     Ok(file.kind.disk().child(driver).child(source).child(backing(file.base_image.as_ref())?).render()?)
 }
 
@@ -134,20 +147,24 @@ impl HostIoSupport {
             (false, false) => "threads",
         }
     }
+}
 
-    fn driver(self, kind: &DiskKind, capabilities: &Capabilities) -> Element {
-        let is_in_ceph = matches!(kind, DiskKind::Rbd(_));
+impl VolumeFile {
+    /// `tables` is the memory for the tables of a qcow2 file.
+    fn driver(&self, tables: Bytes, capabilities: &Capabilities) -> Element {
+        let is_in_ceph = matches!(self.kind, DiskKind::Rbd(_));
         Element::new("driver")
             .attr("name", "qemu")
-            .attr("type", kind.format())
-            .attr("cache", if self.direct_io { "none" } else { "writeback" })
-            .attr_if(!is_in_ceph, "io", self.io_mode(capabilities))
-            .attr("discard", "unmap")
+            .attr("type", self.kind.format())
+            .attr("cache", if self.io_support.direct_io { "none" } else { "writeback" })
+            .attr_if(!is_in_ceph, "io", self.io_support.io_mode(capabilities))
+            .attr("discard", if self.is_preallocated { "ignore" } else { "unmap" })
             // Ceph does not tell QEMU which blocks are empty, so a mirror would fill its target.
             .attr_if(is_in_ceph, "detect_zeroes", "unmap")
             // A guest that is paused until its storage is back loses nothing. One that gets the error stops its file systems.
             .attr("error_policy", "stop")
             .attr("rerror_policy", "stop")
+            .children(self.kind.table_cache(tables))
     }
 }
 
@@ -177,6 +194,7 @@ pub(crate) struct DiskSlot<'a> {
     pub(crate) cpus: u32,
     /// For a virtio disk; `None` leaves the choice of a root port to libvirt.
     pub(crate) on_bridge: Option<PciSlot>,
+    pub(crate) table_cache: TableCache,
 }
 
 /// Renders a volume's disk.
@@ -187,7 +205,7 @@ pub(crate) fn volume_disk(
     slot: DiskSlot<'_>,
 ) -> Result<Element, RenderError> {
     let features = capabilities.disk;
-    let driver = file.io_support.driver(&file.kind, capabilities);
+    let driver = file.driver(slot.table_cache.for_disk(disk.spec.size), capabilities);
     let is_virtio = disk.bus == DiskBus::Virtio;
     let driver = driver
         .attr_if(is_virtio && features.iothread && slot.iothread > 0, "iothread", slot.iothread)
@@ -300,8 +318,8 @@ pub(super) fn main_disk(
     let iothread_count = if is_virtio { iothreads.for_main_disk } else { 0 };
     let alias = Element::new("alias").attr("name", format_args!("{BOOT_ALIAS_PREFIX}{vm}"));
     let driver = files
-        .io_support
-        .driver(&files.disk_kind, capabilities)
+        .boot_disk()
+        .driver(spec.table_cache.for_disk(spec.disk_size), capabilities)
         .attr_if(iothread_count == 1, "iothread", 1)
         .attr_if(is_virtio && features.queues, "queues", spec.queues);
     let mapped = (1..=iothread_count).map(|id| Element::new("iothread").attr("id", id));

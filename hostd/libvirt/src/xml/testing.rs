@@ -90,7 +90,9 @@ pub(crate) fn pinned_spec(accelerator: Accelerator, threads: &[u32], memory: &[(
         performance: Performance::High,
         queues: u32::try_from(threads.len()).unwrap(),
         dedicated_iothreads: 0,
-        affinity: None,
+        affinity: CpuAffinity { vcpus: None, emulator: "0-1".parse().unwrap(), iothreads: Some("1".parse().unwrap()) },
+        cores: berth_host::guest_cores::GuestCores { threads_per_core: 1, are_exclusive: true },
+        table_cache: berth_model::vm::TableCache::COMPLETE,
         memory: size,
         max_cpus: u32::try_from(threads.len()).unwrap(),
         max_memory: size,
@@ -125,14 +127,16 @@ pub(crate) fn shared_cpu_spec(accelerator: Accelerator) -> DomainSpec {
     (spec.performance, spec.cpu_shape) = (Performance::Density, CpuShape::Sockets);
     spec.resources.shared_cpu = 1000;
     spec.resources.memory = vec![NodePages { node: NodeId(0), page: PageSize::Small, count: 200_000 }];
-    spec.affinity = Some(CpuAffinity { vcpus: "2-15".parse().unwrap(), qemu_threads: "0-1".parse().unwrap() });
+    let shared: berth_model::host::ThreadSet = "2-15".parse().unwrap();
+    spec.affinity = CpuAffinity { vcpus: Some(shared.clone()), emulator: shared.clone(), iothreads: Some(shared) };
+    spec.cores = berth_host::guest_cores::GuestCores::SHARED;
     spec
 }
 
 /// A pinned VM with four vCPUs, whose disk is served by two dedicated IOThreads.
 pub(crate) fn two_iothread_spec(accelerator: Accelerator) -> DomainSpec {
     let mut spec = pinned_spec(accelerator, &[4, 5, 6, 7], &[(0, 1024)]);
-    spec.dedicated_iothreads = 2;
+    (spec.dedicated_iothreads, spec.affinity.iothreads) = (2, None);
     spec.resources.iothread = "8-9".parse().unwrap();
     spec.resources.dedicated = "8-9".parse().unwrap();
     spec
@@ -149,6 +153,7 @@ pub(crate) fn files() -> VmFiles {
         disk_kind: super::DiskKind::Qcow2File,
         sector_size: 512,
         io_support: HostIoSupport { direct_io: true, io_uring: true, native_aio: true },
+        is_preallocated: false,
         volumes: Vec::new(),
         nvram: "/var/lib/berth/volumes/0123456789abcdefghjk.nvram".into(),
         media: Vec::new(),
@@ -217,7 +222,14 @@ pub(crate) fn all_hardware_spec() -> (DomainSpec, VmFiles) {
             (volume_uid(number), Some("same".into()), empty_volume_spec(berth_model::Bytes::mib(1)));
         spec.devices.push(Device::Disk(Disk { volume, name: name("data"), bus, read_only: false, spec: size, serial }));
         let (path, kind, io_support) = (format!("/volumes/{number}").into(), files.disk_kind.clone(), files.io_support);
-        files.volumes.push(super::VolumeFile { path, base_image: None, kind, sector_size: 512, io_support });
+        files.volumes.push(super::VolumeFile {
+            path,
+            base_image: None,
+            kind,
+            sector_size: 512,
+            io_support,
+            is_preallocated: false,
+        });
     }
     (spec, files)
 }

@@ -1,6 +1,6 @@
 use std::path::Path;
 
-use berth_model::vm::{Accelerator, Guest, GuestOverrides, GuestSystem, SeedFormat};
+use berth_model::vm::{Accelerator, CpuShape, Firmware, Guest, GuestOverrides, GuestSystem, SeedFormat};
 
 use super::testing::{
     LibvirtRelease, assert_golden, capabilities, files, pinned_spec, shared_cpu_spec, two_iothread_spec, two_nic_spec,
@@ -187,16 +187,16 @@ fn vm_starts_without_native_aio_at_the_kernels_limit() {
 #[test]
 fn contradictory_cpu_assignment_is_rejected() {
     let capabilities = capabilities(LibvirtRelease::Libvirt11Qemu10, Accelerator::Tcg);
-    let nowhere = DomainSpec { affinity: None, ..shared_cpu_spec(Accelerator::Tcg) };
+    let nowhere =
+        DomainSpec { affinity: pinned_spec(Accelerator::Tcg, &[2], &[]).affinity, ..shared_cpu_spec(Accelerator::Tcg) };
     assert_eq!(render(&nowhere, &files(), &capabilities), Err(RenderError::AffinityMismatch(0)));
-    let both = DomainSpec { affinity: shared_cpu_affinity(), ..pinned_spec(Accelerator::Tcg, &[2], &[(0, 64)]) };
+    let both = DomainSpec {
+        affinity: shared_cpu_spec(Accelerator::Tcg).affinity,
+        ..pinned_spec(Accelerator::Tcg, &[2], &[(0, 64)])
+    };
     assert_eq!(render(&both, &files(), &capabilities), Err(RenderError::AffinityMismatch(1)));
     let few = DomainSpec { dedicated_iothreads: 3, ..two_iothread_spec(Accelerator::Tcg) };
     assert_eq!(render(&few, &files(), &capabilities), Err(RenderError::IothreadCount { iothreads: 3, threads: 2 }));
-}
-
-fn shared_cpu_affinity() -> Option<berth_host::shared_cpus::CpuAffinity> {
-    shared_cpu_spec(Accelerator::Tcg).affinity
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn invalid_spec_or_path_is_rejected() {
         Err(RenderError::PageSumMismatch { memory: Bytes::mib(128), pages: Bytes::mib(256) })
     );
     let mut spec = good.clone();
-    spec.resources.iothread = berth_model::host::ThreadSet::default();
+    spec.affinity.iothreads = Some(berth_model::host::ThreadSet::default());
     assert_eq!(render(&spec, &files()), Err(RenderError::NoThreads("IOThread")));
     let relative = VmFiles { disk: "volumes/x.qcow2".into(), ..files() };
     assert_eq!(render(&good, &relative), Err(RenderError::InvalidPath("volumes/x.qcow2".into())));
@@ -302,7 +302,41 @@ fn named_machine_is_rendered_if_the_host_offers_it() {
     let xml = render(&spec, &files(), &host).unwrap().xml;
     let document = roxmltree::Document::parse(&xml).unwrap();
     assert_eq!(crate::scan::read_machine(document.root_element()), spec.machine);
-    assert!(!xml.contains("hint-dedicated") && !xml.contains("maxphysaddr"), "{xml}");
+    assert!(!xml.contains("<hint-dedicated") && !xml.contains("maxphysaddr"), "{xml}");
     let large = DomainSpec { max_memory: Bytes::gib(1024), ..spec };
     assert!(render(&large, &files(), &host).unwrap().xml.contains(r#"<maxphysaddr mode="emulate" bits="41"/>"#));
+}
+
+fn xml_with_kvm(spec: &DomainSpec, files: &VmFiles) -> String {
+    render(spec, files, &capabilities(LibvirtRelease::Libvirt11Qemu10, Accelerator::Kvm)).unwrap().xml
+}
+
+#[test]
+fn guest_on_two_nodes_sees_its_sibling_threads() {
+    let mut spec = pinned_spec(Accelerator::Kvm, &[4, 5, 6, 7, 8, 9, 10, 11], &[(0, 64), (1, 64)]);
+    (spec.cpu_shape, spec.cores.threads_per_core) = (CpuShape::Host, 2);
+    let xml = xml_with_kvm(&spec, &files());
+    assert!(xml.contains(r#"<topology sockets="2" cores="2" threads="2"/>"#), "{xml}");
+}
+
+#[test]
+fn guest_polls_only_on_cores_of_its_own() {
+    let mut host = capabilities(LibvirtRelease::Libvirt11Qemu10, Accelerator::Kvm);
+    host.machines.cpu_models.push("EPYC".into());
+    for cpu in [CpuModel::Host, CpuModel::Named("EPYC".into())] {
+        let mut spec = pinned_spec(Accelerator::Kvm, &[2, 3], &[(0, 64)]);
+        spec.machine.cpu = cpu;
+        assert_eq!(render(&spec, &files(), &host).unwrap().xml.matches("hint-dedicated").count(), 1);
+        spec.cores.are_exclusive = false;
+        assert!(!render(&spec, &files(), &host).unwrap().xml.contains("hint-dedicated"));
+    }
+}
+
+#[test]
+fn large_disk_gets_a_cache_for_its_tables() {
+    let with_disk = |size| DomainSpec { disk_size: Bytes::gib(size), ..shared_cpu_spec(Accelerator::Kvm) };
+    assert!(!xml_with_kvm(&with_disk(256), &files()).contains("metadata_cache"));
+    assert!(xml_with_kvm(&with_disk(2048), &files()).contains(&format!(">{}</max_size>", 257 << 20)));
+    let device = VmFiles { disk_kind: DiskKind::RawDevice, ..files() };
+    assert!(!xml_with_kvm(&with_disk(2048), &device).contains("metadata_cache"));
 }

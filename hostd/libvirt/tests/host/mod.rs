@@ -139,6 +139,7 @@ impl TestLibvirt {
         let seed = self.root.join("files").join(format!("{vm}.seed"));
         fs::write(&seed, [0; 2048]).unwrap();
         let files = VmFiles {
+            is_preallocated: false,
             file_disks: Vec::new(),
             disk,
             base_image: Some(BaseImage { path: base, format: DiskFormat::Raw }),
@@ -248,7 +249,13 @@ fn spec(vm: VmUid) -> DomainSpec {
         performance: Performance::High,
         queues: 2,
         dedicated_iothreads: 0,
-        affinity: None,
+        affinity: berth_host::shared_cpus::CpuAffinity {
+            vcpus: None,
+            emulator: "0-1".parse().unwrap(),
+            iothreads: Some("1".parse().unwrap()),
+        },
+        cores: berth_host::guest_cores::GuestCores { threads_per_core: 1, are_exclusive: true },
+        table_cache: berth_model::vm::TableCache::COMPLETE,
         cpu_shape: CpuShape::Cores,
         guest: Guest::defaults(),
         resources: Resources {

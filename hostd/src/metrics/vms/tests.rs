@@ -10,6 +10,7 @@ fn vm(number: u128) -> VmUid {
 
 fn placement() -> Placement {
     Placement {
+        entitlement: crate::placements::Entitlement::default(),
         stamp: berth_model::Stamp::default(),
         project: "shop".parse().unwrap(),
         name: "web".parse().unwrap(),

@@ -61,7 +61,7 @@ impl Pool {
             image: None,
             is_created_on_use: true,
         };
-        DiskLocation { pool: PoolRef { uid: vm_uid(self.uid).0, name: name("nfs"), kind }, file }
+        DiskLocation { pool: PoolRef { uid: vm_uid(self.uid).0, name: name("nfs"), kind, preallocates: false }, file }
     }
 
     fn copy(&self, id: u128) -> Option<Vec<u8>> {

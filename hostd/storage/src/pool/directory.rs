@@ -4,6 +4,7 @@
 //! created and mounted. Trying writes files, so the result is cached.
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -17,14 +18,15 @@ use nix::sys::statvfs::FsFlags;
 use rustix::fs::ioctl_ficlone;
 
 use super::{CloneSource, Pool, nfs};
-use crate::StorageError;
+
 use crate::directory::{Directory, unique_name};
 use crate::images::BaseImage;
 use crate::monitor::Monitor;
 use crate::overlay::{DiskDirectory, file_name};
+use crate::{StorageError, layout};
 
-/// By path, device and type of the file system, so that another mount is tried again.
-pub(super) type CapabilityCache = Mutex<HashMap<(PathBuf, u64, &'static str), PoolCapabilities>>;
+/// By path, device, type of the file system and preallocation, so that another mount or pool is tried again.
+pub(super) type CapabilityCache = Mutex<HashMap<(PathBuf, u64, &'static str, bool), PoolCapabilities>>;
 
 #[derive(Debug)]
 pub(super) struct DirectoryPool {
@@ -32,6 +34,7 @@ pub(super) struct DirectoryPool {
     pub(super) cache: Arc<CapabilityCache>,
     /// Whether the users of VMs open its files. Only the daemon opens backups.
     pub(super) is_for_guests: bool,
+    pub(super) preallocates: bool,
 }
 
 impl DirectoryPool {
@@ -79,7 +82,8 @@ impl DirectoryPool {
             }
             Some(ShareProof::Expect(_)) | None => {}
         }
-        Ok(Self { disks: Arc::new(disks), cache, is_for_guests: !probe.pool.kind.is_for_backups() })
+        let (is_for_guests, preallocates) = (!probe.pool.kind.is_for_backups(), probe.pool.preallocates);
+        Ok(Self { disks: Arc::new(disks), cache, is_for_guests, preallocates })
     }
 
     fn try_capabilities(&self, file_system: &str) -> Result<PoolCapabilities, StorageError> {
@@ -93,6 +97,16 @@ impl DirectoryPool {
             let file = dir.create_new(&name, OFlag::empty())?;
             dir.remove(&name).map(|_| file)
         };
+        if self.preallocates
+            && !unnamed_file()
+                .and_then(|file| can_reserve(&file))
+                .map_err(StorageError::io("writing to", dir.path()))?
+        {
+            return Err(StorageError::Pool(format!(
+                "{} is on {file_system}, which cannot reserve space; use ext4, XFS or NFS 4.2, or a pool without --preallocate",
+                dir.path().display()
+            )));
+        }
         let probe = || {
             let (mut original, copy) = (unnamed_file()?, unnamed_file()?);
             original.write_all(&[1; 4096])?;
@@ -115,7 +129,7 @@ impl Pool for DirectoryPool {
 
     fn capabilities(&self) -> Result<PoolCapabilities, StorageError> {
         let (dir, file_system) = (self.directory(), file_system_name(self.directory()));
-        let key = (dir.path().to_owned(), device_of(dir)?, file_system);
+        let key = (dir.path().to_owned(), device_of(dir)?, file_system, self.preallocates);
         let cache = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(cached) = cache().get(&key) {
             return Ok(cached.clone());
@@ -142,12 +156,22 @@ impl Pool for DirectoryPool {
         self.disks.exists(VmUid(file.id))
     }
 
-    fn create(&self, file: &DiskFile, image: Option<&BaseImage>, _: &Monitor) -> Result<(), StorageError> {
+    fn create(&self, file: &DiskFile, image: Option<&BaseImage>, monitor: &Monitor) -> Result<(), StorageError> {
+        if self.preallocates {
+            return self.disks.ensure_preallocated(VmUid(file.id), image, file.size, monitor).map(drop);
+        }
         self.disks.ensure_volume(VolumeUid(file.id), image, file.size).map(drop)
     }
 
     fn grow(&self, file: &DiskFile, image: Option<&BaseImage>) -> Result<(), StorageError> {
-        self.disks.grow(VmUid(file.id), image, file.size).map(drop)
+        let disk = self.disks.grow(VmUid(file.id), image, file.size)?;
+        // A guest that can run without the reserve is not kept down for it.
+        if self.preallocates
+            && let Err(error) = layout::reserve_at(&disk.path, disk.size)
+        {
+            tracing::warn!(%error, "disk is not fully allocated");
+        }
+        Ok(())
     }
 
     fn clone_obstacle(&self, source: CloneSource<'_>) -> Result<Option<String>, StorageError> {
@@ -155,6 +179,9 @@ impl Pool for DirectoryPool {
             || device_of(source.pool.directory())? != device_of(self.directory())?
         {
             return Ok(Some("source and target are not on the same file system".into()));
+        }
+        if self.preallocates {
+            return Ok(Some("the pool gives each disk space of its own".into()));
         }
         let PoolCapabilities { file_system, reflink, .. } = self.capabilities()?;
         Ok((!reflink).then(|| format!("{file_system} has no reflinks")))
@@ -175,6 +202,15 @@ impl Pool for DirectoryPool {
 
     fn remove(&self, file: &DiskFile) -> Result<(), StorageError> {
         self.disks.remove_disk(VmUid(file.id)).map(drop)
+    }
+}
+
+/// ZFS accepts the request and does nothing.
+fn can_reserve(empty_file: &File) -> io::Result<bool> {
+    const LENGTH: u64 = 1 << 20;
+    match layout::reserve(empty_file, LENGTH) {
+        Err(error) if error.raw_os_error() == Some(nix::libc::EOPNOTSUPP) => Ok(false),
+        reserved => reserved.and_then(|()| Ok(empty_file.metadata()?.blocks() * 512 >= LENGTH)),
     }
 }
 

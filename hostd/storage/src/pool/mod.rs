@@ -163,7 +163,7 @@ impl Pools {
         let (local, cache) = (Arc::clone(&self.local), Arc::clone(&self.capabilities));
         Ok(match &probe.pool.kind {
             PoolKind::Local if probe.pool.uid == berth_model::storage::Pool::local().meta.uid => {
-                Box::new(DirectoryPool { disks: local, cache, is_for_guests: true })
+                Box::new(DirectoryPool { disks: local, cache, is_for_guests: true, preallocates: false })
             }
             PoolKind::Directory { path } | PoolKind::SharedDirectory { path } | PoolKind::BackupDirectory { path } => {
                 Box::new(DirectoryPool::open(Path::new(path), probe, cache)?)

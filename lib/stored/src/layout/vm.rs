@@ -15,7 +15,7 @@ stored_enum! {
     Performance = model::vm::Performance { High, Standard, Density }
     SmtPolicy = model::vm::SmtPolicy { Siblings, WholeCores, Isolate }
     NumaPolicy = model::vm::NumaPolicy { Fewest, Single }
-    CpuShape = model::vm::CpuShape { Cores, Sockets }
+    CpuShape = model::vm::CpuShape { Cores, Sockets, #[since(4)] Host }
     Firmware = model::vm::Firmware { Bios, Uefi, SecureBoot }
     GuestSystem = model::vm::GuestSystem { Linux, Windows }
     SeedFormat = model::vm::SeedFormat { NoCloud, ConfigDrive, Ignition, Unattended }

@@ -123,6 +123,7 @@ pub(super) fn create_pool(request: &mut v1::CreatePoolRequest) -> Option<Command
         region,
         secret,
         overcommit_percent,
+        preallocate,
         witness,
         access,
         key,
@@ -143,6 +144,7 @@ pub(super) fn create_pool(request: &mut v1::CreatePoolRequest) -> Option<Command
         .each("region", region)
         .each("secret", secret)
         .each("key-secret", key)
+        .flag("preallocate", preallocate.is_some())
         .flag(access.name(), access != PoolAccess::Own);
     Some(command.each("overcommit", overcommit_percent.filter(|number| *number > 0).map(percent)))
 }

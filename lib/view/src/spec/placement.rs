@@ -48,6 +48,8 @@ words! {
         Cores = "cores",
         /// One socket for each CPU
         Sockets = "sockets",
+        /// Cores with the sibling threads that they have on the host; the default of the template 'high'
+        Host = "host",
     }
     /// Effect of a taint.
     Effect of TaintEffect {

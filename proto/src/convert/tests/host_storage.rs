@@ -39,7 +39,12 @@ fn locations() -> Vec<DiskLocation> {
         image: Some(DIGEST),
         is_created_on_use: true,
     };
-    let pools = kinds.map(|kind| PoolRef { uid: Uid::from_bits(4), name: file.pool.clone(), kind });
+    let pools = kinds.map(|kind| PoolRef {
+        uid: Uid::from_bits(4),
+        name: file.pool.clone(),
+        preallocates: kind.has_overlays(),
+        kind,
+    });
     pools.map(|pool| DiskLocation { pool, file: file.clone() }).into()
 }
 

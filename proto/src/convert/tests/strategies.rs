@@ -171,7 +171,7 @@ pub(super) fn performance() -> BoxedStrategy<Performance> {
 pub(super) fn preference_spec() -> BoxedStrategy<PreferenceSpec> {
     let smt = prop_oneof![Just(SmtPolicy::Siblings), Just(SmtPolicy::WholeCores), Just(SmtPolicy::Isolate)];
     let numa = prop_oneof![Just(NumaPolicy::Fewest), Just(NumaPolicy::Single)];
-    let shape = prop_oneof![Just(CpuShape::Cores), Just(CpuShape::Sockets)];
+    let shape = prop_oneof![Just(CpuShape::Cores), Just(CpuShape::Sockets), Just(CpuShape::Host)];
     (
         option::of(shape),
         option::of(page_size()),

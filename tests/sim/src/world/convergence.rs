@@ -209,10 +209,12 @@ impl World {
                 .clone()
                 .flat_map(|(vm, domain)| domain.spec.resources.exclusive_threads().map(move |thread| (thread, *vm)))
                 .collect();
-            running.filter_map(|(vm, domain)| Some((vm, domain.spec.affinity.as_ref()?))).find_map(|(vm, affinity)| {
-                let shared = affinity.vcpus.iter().find_map(|thread| exclusive.get(&thread))?;
-                Some(format!("{vm} may run on the threads {}, of which some are reserved for {shared}", affinity.vcpus))
-            })
+            running.filter_map(|(vm, domain)| Some((vm, domain.spec.affinity.vcpus.as_ref()?))).find_map(
+                |(vm, vcpus)| {
+                    let shared = vcpus.iter().find_map(|thread| exclusive.get(&thread))?;
+                    Some(format!("{vm} may run on the threads {vcpus}, of which some are reserved for {shared}"))
+                },
+            )
         })
     }
 

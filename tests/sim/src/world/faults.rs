@@ -1,9 +1,9 @@
 //! Injects faults and ends them.
 
-use berth_host::agent::Agent;
-use berth_model::HostUid;
+use berth_host::agent::{Agent, Input};
+use berth_model::host::Host;
 use berth_model::vm::{DomainState, StopReason};
-use berth_model::{Incarnation, Name, Uid, VmUid};
+use berth_model::{Condition, ConditionStatus, HostUid, Incarnation, Name, Uid, VmUid};
 
 use super::ledger::{complete_records_len, vms_that_may_have_run};
 use super::member::Member;
@@ -145,6 +145,7 @@ impl World {
             | FaultKind::PowerCut
             | FaultKind::CapacityReduced
             | FaultKind::SlowDisk
+            | FaultKind::MemoryShort
             | FaultKind::LibvirtDown
             | FaultKind::DomainsLost
             | FaultKind::EventsLost
@@ -181,6 +182,7 @@ impl World {
             FaultKind::PeerLinkCut => host.peer_link_faults += 1,
             FaultKind::SlowNetwork => host.slow_network_faults += 1,
             FaultKind::SlowDisk => host.slow_disk_faults += 1,
+            FaultKind::MemoryShort => self.report_memory(number, true),
             FaultKind::EventsLost => host.lost_event_faults += 1,
             FaultKind::StepsFail => host.failing_step_faults += 1,
             FaultKind::ShutdownIgnored => host.ignored_shutdown_faults += 1,
@@ -348,6 +350,17 @@ impl World {
         }
     }
 
+    fn report_memory(&mut self, number: usize, is_short: bool) {
+        let condition = Condition {
+            kind: Host::MEMORY_CONDITION.into(),
+            status: ConditionStatus::from_bool(!is_short),
+            reason: if is_short { Host::SHORT_OF_MEMORY } else { "Enough" }.into(),
+            message: String::new(),
+            since: self.wall_clock_time(),
+        };
+        self.feed_agent_if_current(number, self.hosts[number].daemon_start_count, Input::Conditions(vec![condition]));
+    }
+
     fn end_host_fault(&mut self, kind: FaultKind, number: usize, lasted: u64) {
         let host = &mut self.hosts[number];
         match kind {
@@ -359,6 +372,7 @@ impl World {
             FaultKind::PeerLinkCut => host.peer_link_faults -= 1,
             FaultKind::SlowNetwork => host.slow_network_faults -= 1,
             FaultKind::SlowDisk => host.slow_disk_faults -= 1,
+            FaultKind::MemoryShort => self.report_memory(number, false),
             FaultKind::EventsLost => host.lost_event_faults -= 1,
             FaultKind::StepsFail => host.failing_step_faults -= 1,
             FaultKind::ShutdownIgnored => host.ignored_shutdown_faults -= 1,

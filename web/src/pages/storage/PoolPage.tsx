@@ -55,6 +55,7 @@ function Details({ pool }: { pool: StoragePool }) {
                 items={[
                   ["Sizes of all disks", bytes(space?.bookedBytes ?? 0)],
                   ["Overcommit", `Up to ${spec?.overcommitPercent || 400}%`],
+                  spec?.preallocate && ["Allocation", "Disks get all their space at their first use"],
                 ]}
               />
             )}

@@ -3,7 +3,18 @@ import { useLocation } from "wouter";
 import { useCan, writeTo } from "@/api";
 import { PoolService, type PoolSpace, type StoragePool } from "@/gen/berth/v1/pool_pb";
 import { bytes, plural } from "@/lib/format";
-import { Badge, FieldRow, type MenuItem, Meter, None, SelectField, TextArea, TextField, useFields } from "@/ui";
+import {
+  Badge,
+  CheckField,
+  FieldRow,
+  type MenuItem,
+  Meter,
+  None,
+  SelectField,
+  TextArea,
+  TextField,
+  useFields,
+} from "@/ui";
 
 import { ChangeForm, type Closable, ConfirmChange, useOpener } from "../shared/Change";
 import { CountField, NameField, SecretField } from "../shared/fields";
@@ -73,12 +84,15 @@ export function CreatePool({ onClose }: Closable) {
     monitors: "",
     user: "",
     overcommit: "",
+    preallocate: false,
     key: "",
     access: "",
   });
   const kind = KINDS.find(({ value }) => value === values.kind);
   const [isBlock, isS3, isRbd] = [values.kind === "block", values.kind === "s3", values.kind === "rbd"];
   const isThin = !isBlock && !isBackupKind(values.kind);
+  const hasFiles = values.kind === "directory" || values.kind === "shared-directory";
+  const preallocate = hasFiles && values.preallocate;
   return (
     <ChangeForm
       title="Create a pool"
@@ -98,6 +112,7 @@ export function CreatePool({ onClose }: Closable) {
             secret: read.text(values.secret),
           }),
           ...(isThin && { overcommitPercent: read.optional(read.count, values.overcommit) ?? 0 }),
+          ...(preallocate && { preallocate }),
         },
       })}
       onClose={onClose}
@@ -147,8 +162,20 @@ export function CreatePool({ onClose }: Closable) {
           <TextField label="User in Ceph" mono placeholder="berth" {...bind("user")} />
         </FieldRow>
       )}
+      {hasFiles && (
+        <CheckField
+          label="Allocate disks in advance"
+          hint="Each disk gets all its space at its first use, which suits databases."
+          {...bind("preallocate")}
+        />
+      )}
       {isThin && (
-        <CountField label="Overcommit in percent" placeholder="400" hint={OVERCOMMIT_HINT} {...bind("overcommit")} />
+        <CountField
+          label="Overcommit in percent"
+          placeholder={preallocate ? "100" : "400"}
+          hint={OVERCOMMIT_HINT}
+          {...bind("overcommit")}
+        />
       )}
     </ChangeForm>
   );

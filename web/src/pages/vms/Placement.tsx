@@ -132,8 +132,19 @@ const PAGE_BYTES: Record<number, bigint> = {
   [PageSize.PAGE_SIZE_1G]: 1n << 30n,
 };
 
+/** Whether a CPU list such as `0-1,8` has this thread. */
+function isIn(list: string, thread: number): boolean {
+  return list.split(",").some((range) => {
+    const [first = Number.NaN, last = first] = range.split("-").map((text) => Number.parseInt(text, 10));
+    return first <= thread && thread <= last;
+  });
+}
+
 function Resources({ assignment }: { assignment: Assignment }) {
-  const { vcpus, sharedCpu, emulator, iothread, idle, memory, overheadBytes, devices, atMs } = assignment;
+  const { vcpus, sharedCpu, emulator, iothread, dedicated, idle, memory, overheadBytes, devices, atMs } = assignment;
+
+  const shared = vcpus.length > 0 ? "On shared threads near its memory" : "On the threads of its CPUs";
+  const place = (threads: string) => (isIn(dedicated, Number.parseInt(threads, 10)) ? `On ${threads}` : shared);
   const pages = memory.map(({ node, page, count: number }) => {
     const size = PAGE_BYTES[page] ?? 0n;
     return (
@@ -151,8 +162,8 @@ function Resources({ assignment }: { assignment: Assignment }) {
             ? `${vcpus.join(", ")}, for it alone`
             : `${Number(sharedCpu) / 1000} booked among the shared ones`,
         ],
-        emulator && ["QEMU's threads", `On ${emulator}`],
-        iothread && ["I/O threads", `On ${iothread}`],
+        emulator && ["QEMU's threads", place(emulator)],
+        iothread && ["I/O threads", place(iothread)],
         idle && ["Idle siblings", idle],
         ["Memory", pages],
         ["Overhead", `${bytes(overheadBytes)} for QEMU`],

@@ -45,7 +45,11 @@ fn performance_defaults_to_high() {
         (Some(Performance::Density), Performance::Density, PageSize::Small),
     ] {
         let spec = admitted_spec(&CreateVm { performance: requested, ..create_vm_request("web") });
-        assert_eq!((spec.performance, spec.tuning), (performance, Tuning { pages, ..Tuning::of(performance) }));
+        let cpu_shape = if performance.is_pinned() { CpuShape::Host } else { CpuShape::Cores };
+        assert_eq!(
+            (spec.performance, spec.tuning),
+            (performance, Tuning { pages, cpu_shape, ..Tuning::of(performance) })
+        );
     }
 }
 

@@ -70,7 +70,11 @@ impl Test {
 /// Two hosts, and in the pool `nfs` a free volume on the image that both have.
 fn world_with_overlay(version: u32) -> World {
     let mut world = World::with_version(version);
-    let spec = PoolSpec { kind: PoolKind::SharedDirectory { path: "/mnt/nfs".into() }, overcommit_percent: 100 };
+    let spec = PoolSpec {
+        kind: PoolKind::SharedDirectory { path: "/mnt/nfs".into() },
+        overcommit_percent: 100,
+        preallocates: false,
+    };
     world.apply_ok(StorageCommand::CreatePool { pool: new_object("nfs"), spec }.into());
     for number in [1, 2] {
         world.add_host(number, MachineShape::with_cores(8).inventory());

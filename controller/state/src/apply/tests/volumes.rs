@@ -54,6 +54,18 @@ fn report_volumes(world: &mut World, vm: VmUid, plug_count: u64, plugged: &[Volu
 }
 
 #[test]
+fn large_volume_books_memory_for_its_tables() {
+    let (mut world, _, vm, small) = world_with_volume();
+    let overhead = |world: &World| world.current_assignment(vm).resources.overhead;
+    let before = overhead(&world);
+    world.apply_ok(attach_volume(vm, small));
+    assert_eq!(overhead(&world), before);
+    world.apply_ok(create_volume_command(2, Bytes::gib(190)));
+    world.apply_ok(attach_volume(vm, volume_uid(2)));
+    assert_eq!(overhead(&world), before.saturating_add(Bytes::mib(8)));
+}
+
+#[test]
 fn plug_count_exceeds_count_reported_by_host() {
     let (mut world, _, vm, data) = world_with_volume();
     world.apply_ok(attach_volume(vm, data));

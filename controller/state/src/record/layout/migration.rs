@@ -14,7 +14,7 @@ use super::placement::Selector;
 use super::storage::{DiskFile, NewObject};
 
 stored_enum! {
-    MigrationCause = model::mobility::MigrationCause { Request, Drain, Rebalance, Renewal }
+    MigrationCause = model::mobility::MigrationCause { Request, Drain, Rebalance, Renewal, #[since(4)] Memory }
     RebalanceMode = model::mobility::RebalanceMode { Manual, Automatic }
     MigrationCommand = crate::mobility::MigrationCommand {
         Request {

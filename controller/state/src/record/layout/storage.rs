@@ -95,7 +95,10 @@ stored_enum! {
 stored_struct! {
     SecretRef = model::storage::SecretRef { project: Name, name: Name }
     RbdPool = model::storage::RbdPool { monitors: Vec<String>, pool: String, user: String, secret: SecretRef }
-    PoolSpec = model::storage::PoolSpec { kind: PoolKind, overcommit_percent: u32 }
+    PoolSpec = model::storage::PoolSpec {
+        kind: PoolKind, overcommit_percent: u32;
+        #[tag(1600, since = 4)] preallocates: bool,
+    }
     Pool = model::storage::Pool {
         meta: Meta, spec: PoolSpec, is_initialised: bool;
         #[tag(1013, since = 3)] witness_lun: Option<String>,

@@ -54,7 +54,7 @@ fn every_command() -> Vec<Body> {
     ]
     .map(|kind| StorageCommand::CreatePool {
         pool: new_object("pool"),
-        spec: PoolSpec { kind, overcommit_percent: 150 },
+        spec: PoolSpec { kind, overcommit_percent: 150, preallocates: false },
     });
     let vms = [BootContent::Image, BootContent::Volume(volume), BootContent::Vm(vm), BootContent::Snapshot(name("s"))]
         .map(|content| StorageCommand::CreateVm {

@@ -285,7 +285,7 @@ fn check_desired_state(world: &World) {
     assert_eq!(world.orphans.len(), unmentioned);
 }
 
-/// A running shared-CPU VM may use no thread that is reserved for another VM.
+/// Only the virtual CPUs of a pinned VM may use reserved threads.
 fn check_cpu_affinity(world: &World) {
     let promised = |thread| {
         world.desired_set.values().any(|entry| match entry {
@@ -302,7 +302,9 @@ fn check_cpu_affinity(world: &World) {
         let is_current = stamp.is_some_and(|stamp| domain.metadata.stamp <= stamp);
         if let Some(affinity) = domain.affinity.as_ref().filter(|_| is_current && domain.state == DomainState::Running)
         {
-            assert_eq!(affinity.vcpus.iter().find(|thread| promised(*thread)), None, "{vm} runs on a reserved thread");
+            let vcpus = affinity.vcpus.clone().unwrap_or_default();
+            let mut threads = vcpus.iter().chain(affinity.emulator.iter());
+            assert_eq!(threads.find(|thread| promised(*thread)), None, "{vm} runs on a reserved thread");
         }
     }
 }

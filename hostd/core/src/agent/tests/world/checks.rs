@@ -103,7 +103,7 @@ impl World {
             }
             (Step::Repin { affinity, .. }, LedgerEntry::Present(desired_vm)) => {
                 assert_ne!(desired_vm.effective_run_strategy(), RunStrategy::Halted, "{step:?} of a halted VM");
-                assert!(desired_vm.placed.resources.vcpus.is_empty(), "{step:?} of a pinned VM");
+                assert_eq!(affinity.vcpus.is_some(), desired_vm.placed.resources.vcpus.is_empty(), "{step:?}");
                 self.check_affinity(affinity);
             }
             (Step::Remove { with_disk, .. }, LedgerEntry::Absent(absent)) => assert_eq!(*with_disk, absent.with_disk),
@@ -111,13 +111,14 @@ impl World {
         }
     }
 
-    /// A shared-CPU VM gets no thread that the stored ledger reserves for another VM.
+    /// A VM is moved to no thread that the stored ledger reserves.
     fn check_affinity(&self, affinity: &CpuAffinity) {
         let durable = Ledger::replay(self.stored_records.iter().cloned()).expect("a ledger is on disk before any step");
         for entry in durable.entries().values() {
             let LedgerEntry::Present(desired_vm) = entry else { continue };
-            let shared =
-                desired_vm.placed.resources.exclusive_threads().find(|thread| affinity.vcpus.contains(*thread));
+            let mut sets = affinity.vcpus.iter().chain(&affinity.iothreads).chain([&affinity.emulator]);
+            let reserved = desired_vm.placed.resources.exclusive_threads().collect();
+            let shared = sets.find(|set| set.overlaps(&reserved));
             assert_eq!(shared, None, "{affinity:?} although a thread is reserved for {}", desired_vm.placed.vm);
         }
     }

@@ -36,7 +36,7 @@ impl World {
                         state_since: None,
                         cpus: domain.cpus,
                         memory: domain.memory,
-                        affinity: domain.affinity.clone(),
+                        affinity: Some(domain.affinity.clone()),
                         pinned_threads: domain.resources.vcpus.iter().copied().collect(),
                         cds: Vec::new(),
                         devices: domain.devices.iter().map(Device::as_observed).collect(),
