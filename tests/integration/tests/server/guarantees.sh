@@ -119,7 +119,7 @@ echo 'cache filled' > /dev/ttyS0
 sleep 3600
 SCRIPT
 for vm in one two; do
-    berth vm create "$vm" --image tiny --cpus 1 --memory 1GiB --disk 1200MiB --performance density --user-data fill.sh
+    berth vm create "$vm" --image tiny --cpus 1 --memory 1GiB --disk-size 1200MiB --performance density --user-data fill.sh
 done
 processes="$(qemu_of one) $(qemu_of two)"
 guest_prints one 'cache filled'
