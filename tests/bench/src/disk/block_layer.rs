@@ -190,7 +190,8 @@ fn rate(real: &RealCluster, disk: &Disk, loads: &[Load]) -> Result<f64> {
     ensure!(server.status()?.success(), "qemu-nbd cannot open {}", disk.options);
     let rates: Result<Vec<f64>> = loads.iter().map(|load| run_fio(&socket, *load)).collect();
     // The next server can lock the file only when this one has ended.
-    let stop = r#"pid=$(cat "$0"); kill $pid; while [ -e /proc/$pid/fd/0 ]; do sleep 0.02; done"#;
+    let stop =
+        r#"pid=$(cat "$0"); kill $pid; while grep -qs '^State:.[^Z]' /proc/$pid/task/*/status; do sleep 0.02; done"#;
     real.lab().exec_in(HOST, &["sh", "-c", stop, &pid_file.display().to_string()])?;
     rates?.pop().context("there is no load")
 }
