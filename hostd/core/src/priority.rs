@@ -9,9 +9,9 @@ use crate::shared_cpus::ThreadSplit;
 const WEIGHT_PER_THREAD: u64 = 40;
 /// The virtual CPUs of a pinned VM need no weight. Its I/O does, on threads that are booked for others.
 const WEIGHT_PER_PINNED_CPU: u64 = 10;
-/// Of libvirt 9.0.
+/// The lowest weight that libvirt 9.0 accepts.
 const MIN_WEIGHT: u64 = 2;
-/// Of cgroup v2.
+/// The highest weight that cgroup v2 accepts.
 const MAX_WEIGHT: u64 = 10_000;
 /// What systemd gives all services together.
 const SERVICES_WEIGHT: u64 = 100;

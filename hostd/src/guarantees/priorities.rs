@@ -63,7 +63,7 @@ impl Priorities {
             let Some(process) = QemuProcess::find(Path::new("/"), &domain_name(*vm)) else { continue };
             let priority = placed.entitlement.priority;
             if let Err(error) = process.set_kill_score(priority.kill_score) {
-                tracing::info!(vm.id = %vm, %error, "cannot tell the kernel when to kill the VM");
+                tracing::info!(vm.id = %vm, %error, "cannot set the OOM score of the VM");
             }
             if placed.entitlement.is_migrating {
                 continue;
@@ -86,7 +86,7 @@ fn weights_condition(has_weights: bool) -> Condition {
     } else {
         (
             "NoCgroups",
-            "all VMs get the same CPU time, whatever is booked, because libvirt does not use the cgroup controller cpu: \
+            "bookings do not change the CPU time of VMs, because libvirt does not use the cgroup controller cpu: \
              remove cgroup_controllers from /etc/libvirt/qemu.conf, then restart libvirt and the running VMs",
         )
     };

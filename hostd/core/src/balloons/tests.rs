@@ -26,7 +26,7 @@ struct ModelGuest {
     kind: Kind,
     size: u64,
     in_use: u64,
-    /// With its cache.
+    /// The memory that it would fill, including its cache.
     wants: u64,
     held: u64,
     limit: u64,
