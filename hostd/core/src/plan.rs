@@ -523,7 +523,7 @@ impl VmContext<'_> {
             cpu_shape: desired_vm.placed.tuning.cpu_shape,
             guest: desired_vm.placed.guest.clone(),
             resources: desired_vm.placed.resources.clone(),
-            affinity: self.shared_cpus(inventory).affinity_for_start(&desired_vm.placed.resources),
+            affinity: self.shared_cpus(inventory).affinity_for(&desired_vm.placed.resources),
             cores: GuestCores::of(
                 desired_vm.placed.tuning.cpu_shape,
                 &desired_vm.placed.resources,

@@ -110,25 +110,6 @@ impl SharedCpus {
         }
     }
 
-    /// The threads with which a VM starts. A [`crate::step::Step::Repin`] follows if they differ from [`Self::affinity_for`].
-    ///
-    /// QEMU fills the memory of a pinned VM from the node that it is on. With libvirt before 9.2, it does not start unless its
-    /// own threads may run there. They borrow the threads of the virtual CPUs, which do not run yet.
-    pub(crate) fn affinity_for_start(&self, resources: &Resources) -> CpuAffinity {
-        let mut affinity = self.affinity_for(resources);
-        if affinity.vcpus.is_some() {
-            return affinity;
-        }
-        let own: ThreadSet = resources.exclusive_threads().collect();
-        for node in self.memory_nodes(resources) {
-            if !node.overlaps(&affinity.emulator) {
-                let borrowed = node.intersection(&own).or(&node.intersection(&self.split.host_work)).or(node);
-                affinity.emulator = ThreadSet::union([affinity.emulator, borrowed]);
-            }
-        }
-        affinity
-    }
-
     /// The threads of each node on which the VM has memory.
     fn memory_nodes<'a>(&'a self, resources: &'a Resources) -> impl Iterator<Item = &'a ThreadSet> {
         resources.memory.iter().filter_map(|pages| self.threads_by_node.get(&pages.node))
@@ -178,15 +159,13 @@ mod tests {
         let near = threads("8-11");
         let expected = CpuAffinity { vcpus: None, iothreads: Some(near.clone()), emulator: near };
         assert_eq!(host_with(&[&vm]).affinity_for(&vm), expected);
-        assert_eq!(host_with(&[&vm]).affinity_for_start(&vm), expected);
     }
 
     #[test]
-    fn vm_on_a_full_node_starts_with_threads_of_that_node() {
+    fn vm_on_a_full_node_does_its_io_on_another() {
         let vm = pinned("6-7", &[1]);
         let host = host_with(&[&vm, &pinned("8-11", &[1])]);
         assert_eq!(host.affinity_for(&vm).emulator, threads("0-5"));
-        assert_eq!(host.affinity_for_start(&vm).emulator, threads("0-7"));
     }
 
     #[test]
@@ -201,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn dedicated_emulator_borrows_threads_of_the_second_node() {
+    fn dedicated_emulator_keeps_its_thread() {
         let own = Resources {
             dedicated: threads("4-5"),
             emulator: threads("4"),
@@ -210,6 +189,5 @@ mod tests {
         };
         let host = host_with(&[&own]);
         assert_eq!(host.affinity_for(&own), CpuAffinity { vcpus: None, emulator: threads("4"), iothreads: None });
-        assert_eq!(host.affinity_for_start(&own).emulator, threads("4,6-7"));
     }
 }

@@ -25,6 +25,9 @@ pub use machine::FirmwareFiles;
 
 /// The first query makes a new libvirt probe QEMU, which took 8 s when it was measured.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(120);
+/// With earlier versions, AppArmor hides the CPUs of a NUMA node from QEMU, which then does not start. Before 9.2, it also
+/// fails if its own threads may not run on that node.
+const FIRST_LIBVIRT_WITH_WORKING_THREAD_CONTEXTS: u32 = 10_000_000;
 
 /// Supported features of virtio-blk disks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -80,6 +83,8 @@ pub struct Capabilities {
     pub numa_nodes: BTreeMap<NodeId, ThreadSet>,
     /// Supported page sizes, in KiB.
     pub page_sizes_kib: Vec<u64>,
+    /// Whether QEMU can fill a guest's memory with threads on the NUMA node of that memory.
+    pub has_working_thread_contexts: bool,
 }
 
 /// A feature that is probed by translating a domain. Fixture files have the names of the variants.
@@ -249,6 +254,7 @@ impl Capabilities {
             qemu_user: user,
             numa_nodes: nodes,
             page_sizes_kib,
+            has_working_thread_contexts: answers.libvirt_version >= FIRST_LIBVIRT_WITH_WORKING_THREAD_CONTEXTS,
         })
     }
 

@@ -37,6 +37,10 @@ use disk::{DiskKind, DiskSlot, HostIoSupport, VolumeFile};
 pub use nic::TapDevices;
 pub use slots::SpareSlots;
 
+const QEMU_NAMESPACE: &str = "http://libvirt.org/schemas/domain/qemu/1.0";
+/// Name of the element that changes what libvirt thinks QEMU can do, without its namespace.
+pub(crate) const QEMU_FEATURES: &str = "capabilities";
+
 /// Format of a disk image. It is always specified, so that neither libvirt nor QEMU guesses it from the content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskFormat {
@@ -220,7 +224,8 @@ pub(crate) fn domain(
         )
         .child(devices)
         .children(files.qemu_user.map(QemuUser::to_seclabel))
-        .children(cpu::polling_arguments(spec, cpu::is_passthrough(spec, capabilities)));
+        .children(cpu::polling_arguments(spec, cpu::is_passthrough(spec, capabilities)))
+        .children(unused_qemu_features(&cells, capabilities));
     Ok((domain, marked.degraded))
 }
 
@@ -406,6 +411,15 @@ fn numa_tune(cells: &[GuestNumaCell], capabilities: &Capabilities) -> Option<Ele
         Element::new("memnode").attr("cellid", at).attr("mode", "strict").attr("nodeset", cell.host_node)
     });
     Some(Element::new("numatune").child(whole).children(by_cell))
+}
+
+/// Keeps libvirt from using thread contexts, as it does for memory that is bound to nodes, where they do not work.
+fn unused_qemu_features(cells: &[GuestNumaCell], capabilities: &Capabilities) -> Option<Element> {
+    let is_bound = numa_tune(cells, capabilities).is_some();
+    let element = Element::new("qemu:capabilities")
+        .attr("xmlns:qemu", QEMU_NAMESPACE)
+        .child(Element::new("qemu:del").attr("capability", "thread-context"));
+    (is_bound && !capabilities.has_working_thread_contexts).then_some(element)
 }
 
 fn devices(

@@ -93,4 +93,7 @@
     <memballoon model="none"/>
     <panic model="isa"/>
   </devices>
+  <qemu:capabilities xmlns:qemu="http://libvirt.org/schemas/domain/qemu/1.0">
+    <qemu:del capability="thread-context"/>
+  </qemu:capabilities>
 </domain>

@@ -23,6 +23,7 @@ use super::{
 use crate::block::{LiveDisk, query_device, read_disks, unexpected};
 use crate::execute::{LibvirtBackend, TpmStatePolicy};
 use crate::inspect::DomainAccessError;
+use crate::xml::QEMU_FEATURES;
 use crate::xml::cpu::QEMU_ARGUMENTS;
 use crate::xml::disk::TABLE_CACHE;
 use crate::{ffi, metadata};
@@ -230,8 +231,8 @@ fn figures(statistics: &BTreeMap<String, u64>) -> MigrationFigures {
 /// Removes what every target chooses for itself, and what those of release 0.3 would reject.
 pub(super) fn without_settings_of_host(xml: &str) -> String {
     let Ok(document) = roxmltree::Document::parse(xml) else { return xml.to_owned() };
-    let is_of_host =
-        |node: &roxmltree::Node<'_, '_>| node.has_tag_name(TABLE_CACHE) || node.has_tag_name(QEMU_ARGUMENTS);
+    let names = [TABLE_CACHE, QEMU_ARGUMENTS, QEMU_FEATURES];
+    let is_of_host = |node: &roxmltree::Node<'_, '_>| names.contains(&node.tag_name().name());
     let (mut kept, mut from) = (String::new(), 0);
     for range in document.descendants().filter(is_of_host).map(|node| node.range()) {
         kept.push_str(&xml[from..range.start.max(from)]);

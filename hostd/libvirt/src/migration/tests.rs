@@ -291,7 +291,8 @@ fn only_flags_of_the_topology_are_adapted_to_another_qemu() {
 fn offer_has_no_table_cache_and_no_arguments() {
     let original = recorded(NEWEST, "uefi.xml");
     let cache = "><metadata_cache><max_size unit='bytes'>1</max_size></metadata_cache></driver>";
-    let arguments = "<q:commandline xmlns:q='qemu'><q:arg value='-global'/></q:commandline></domain>";
+    let arguments = "<q:commandline xmlns:q='qemu'><q:arg value='-global'/></q:commandline>\
+        <q:capabilities xmlns:q='qemu'><q:del capability='thread-context'/></q:capabilities></domain>";
     let driver = original.find("<driver name='qemu'").unwrap();
     let end = driver + original[driver..].find("/>").unwrap();
     let with_both = [&original[..end], cache, &original[end + 2..]].concat().replace("</domain>", arguments);

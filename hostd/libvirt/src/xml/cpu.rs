@@ -44,7 +44,7 @@ pub(crate) fn polling_arguments(spec: &DomainSpec, is_passthrough: bool) -> Opti
     // With the second, the guest switches off the host's polling, which would follow its own.
     let arguments = ["-global", "x86_64-cpu.kvm-hint-dedicated=on", "-global", "x86_64-cpu.kvm-poll-control=on"];
     let element = Element::new("qemu:commandline")
-        .attr("xmlns:qemu", "http://libvirt.org/schemas/domain/qemu/1.0")
+        .attr("xmlns:qemu", super::QEMU_NAMESPACE)
         .children(arguments.map(|value| Element::new("qemu:arg").attr("value", value)));
     (is_told_to_poll(spec) && !is_passthrough).then_some(element)
 }

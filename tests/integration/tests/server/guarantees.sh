@@ -88,6 +88,15 @@ expect Isolated True "$(vm_field first '.status.conditions[] | select(.type == "
 remove_vm first
 remove_vm second
 
+step 'a preallocated disk'
+mkdir /srv/databases
+berth pool create databases --kind directory --path /srv/databases --preallocate
+berth vm create whole --image idle --cpus 1 --memory 64MiB --disk-size 128MiB --class databases
+check_runs_as_on_a_server whole
+[ "$(du --summarize --block-size 1M /srv/databases | cut -f 1)" -ge 128 ]
+berth backup create whole --vm whole --pool vault
+remove_vm whole
+
 step 'a high VM across both nodes'
 create_high wide --cpus 4 --memory 128MiB
 check_runs_as_on_a_server wide
