@@ -67,6 +67,15 @@ fn main() {
     let file = out.join("berth.v1.rs");
     let code = fs::read_to_string(&file).expect("the code was just generated");
     fs::write(file, with_shared_unary_calls(&without_async_trait(&code))).expect("OUT_DIR is writable");
+
+    // It is no part of Berth's API, so reflection does not list it.
+    println!("cargo:rerun-if-changed=foreign");
+    let autoscaler = protox::compile(["foreign/autoscaler.proto"], ["foreign"]).expect("the .proto file compiles");
+    let builder = tonic_prost_build::configure().btree_map(".").out_dir(&out);
+    builder.compile_fds(autoscaler).expect("code can be generated from the descriptors");
+    let file = out.join("clusterautoscaler.cloudprovider.v1.externalgrpc.rs");
+    let code = fs::read_to_string(&file).expect("the code was just generated");
+    fs::write(file, with_shared_unary_calls(&without_async_trait(&code))).expect("OUT_DIR is writable");
 }
 
 /// Makes the methods of the servers' traits return `impl Future`, so that they are implemented with plain `async fn`.

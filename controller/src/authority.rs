@@ -26,7 +26,7 @@ const fn validity_days(role: Role) -> u32 {
     match role {
         Role::Controller => 180,
         Role::Host => 30,
-        Role::Operator | Role::Scraper => 365,
+        Role::Operator | Role::Scraper | Role::Autoscaler => 365,
     }
 }
 
@@ -135,6 +135,22 @@ pub(crate) fn issue_with_authority(
     certificate.push_str(&stored.map(|stored| stored.cross_signed_chain()).unwrap_or_default());
     let trusted = stored.and_then(|stored| stored.trusted_certificates());
     Ok((trusted.unwrap_or_else(|| authority.cert_pem().to_owned()), certificate))
+}
+
+/// With a new key, because the autoscaler of a guest cluster cannot ask for a certificate.
+pub(crate) fn issue_to_autoscaler(control: &Control, name: &str) -> anyhow::Result<berth_pki::IssuedCertificate> {
+    let (view, request) = (control.applied_state(), berth_pki::CertificateRequest::generate()?);
+    let cluster = view.info.map(|info| info.id.to_string()).unwrap_or_default();
+    let params = CertificateParams {
+        identity: &Identity::new(cluster, Role::Autoscaler, name)?,
+        address: None,
+        shared_addresses: &[],
+        request: request.der(),
+        validity: validity_in_cluster(control, Role::Autoscaler),
+        issued_at_revision: view.revision,
+    };
+    let (authorities, certificate) = issue(control, &view, &params)?;
+    Ok(request.into_issued(authorities, certificate)?)
 }
 
 /// Creates a successor of the cluster's authority, and the entry by which the current one stays trusted.

@@ -13,6 +13,8 @@ pub enum NameError {
     Empty,
     #[error("a name has at most 63 characters, this has {0}")]
     TooLong(usize),
+    #[error("this name may have at most 253 characters, but has {0}")]
+    SubdomainTooLong(usize),
     #[error("a name holds only a-z, 0-9 and '-', not {0:?}")]
     Character(char),
     #[error("a name must start and end with a letter or a digit")]
@@ -21,8 +23,8 @@ pub enum NameError {
     InvalidPart,
 }
 
-/// A DNS label (RFC 1123): 1 to 63 characters of `a-z`, `0-9` and `-`, with a letter or digit at both ends. Only the
-/// name of an image may be several labels ([`Name::with_dots`]).
+/// A DNS label (RFC 1123): 1 to 63 characters of `a-z`, `0-9` and `-`, with a letter or digit at both ends. Only images
+/// ([`Name::with_dots`]) and volumes ([`Name::subdomain`]) may have other names.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Arc<str>);
 
@@ -46,10 +48,40 @@ impl Name {
         if text.len() > 63 { Err(NameError::TooLong(text.len())) } else { Ok(Self(text.into())) }
     }
 
-    /// For a field that may be the name of an image.
+    /// Parses the name of a volume, which may be that of a claim in Kubernetes: words with dots between them, together
+    /// 253 characters.
+    pub fn subdomain(text: &str) -> Result<Self, NameError> {
+        if text.len() <= 63 {
+            return Self::with_dots(text);
+        }
+        if let Some(invalid) = text.chars().find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '-' | '.')) {
+            return Err(NameError::Character(invalid));
+        }
+        if text.split('.').any(|part| part.is_empty() || part.starts_with('-') || part.ends_with('-')) {
+            return Err(NameError::InvalidPart);
+        }
+        if text.len() > 253 { Err(NameError::SubdomainTooLong(text.len())) } else { Ok(Self(text.into())) }
+    }
+
+    /// Release 0.3 cannot read such a name.
+    pub fn is_long(&self) -> bool {
+        self.0.len() > 63
+    }
+
+    /// The name itself if it is a DNS label, and otherwise a label that resembles it and ends with this UID.
+    #[must_use]
+    pub fn as_label(&self, uid: crate::Uid) -> Self {
+        if !self.has_dots() && !self.is_long() {
+            return self.clone();
+        }
+        let start: String = self.0.replace('.', "-").chars().take(62 - uid.as_str().len()).collect();
+        Self(format!("{start}-{uid}").trim_end_matches('-').into())
+    }
+
+    /// For a field that may be the name of an image or of a volume.
     pub fn deserialize_with_dots<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = std::borrow::Cow::<'de, str>::deserialize(deserializer)?;
-        Self::with_dots(&text).map_err(serde::de::Error::custom)
+        Self::subdomain(&text).map_err(serde::de::Error::custom)
     }
 
     /// Release 0.2 cannot read such a name.
@@ -126,6 +158,17 @@ impl<'de> Deserialize<'de> for Name {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn volumes_are_named_like_claims() {
+        let long = "a".repeat(253);
+        for name in ["debian-13.1", &long] {
+            let label = Name::subdomain(name).unwrap().as_label(crate::Uid::from_bits(7));
+            assert_eq!(label.as_str().parse(), Ok(label.clone()));
+        }
+        assert_eq!(Name::subdomain(&format!("{long}b")), Err(NameError::SubdomainTooLong(254)));
+        assert_eq!(Name::subdomain(&format!("{}..b", &long[..70])), Err(NameError::InvalidPart));
+    }
 
     #[test]
     fn text_files_have_dots_only_in_names_of_images() {

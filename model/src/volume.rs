@@ -143,6 +143,7 @@ impl fmt::Display for DiskBus {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Disk {
     pub volume: VolumeUid,
+    #[serde(deserialize_with = "Name::deserialize_with_dots")]
     pub name: Name,
     pub bus: DiskBus,
     /// Whether the guest can only read it.

@@ -28,6 +28,21 @@ pub mod v1 {
     tonic::include_proto!("berth.v1");
 }
 
+#[allow(
+    missing_docs,
+    unreachable_pub,
+    missing_debug_implementations,
+    clippy::all,
+    clippy::pedantic,
+    clippy::allow_attributes_without_reason,
+    clippy::or_fun_call,
+    reason = "generated code, of which we write only the comments"
+)]
+pub mod autoscaler {
+    //! Generated from `foreign/autoscaler.proto`.
+    tonic::include_proto!("clusterautoscaler.cloudprovider.v1.externalgrpc");
+}
+
 pub use convert::ConvertError;
 
 /// Maximum size of a [`v1::DryRunRequest`], which has the user data and the secrets of many objects.

@@ -86,8 +86,7 @@ struct Recipe {
     /// Packages of conda-forge as `NAME=VERSION`, which the build finds in `$CONDA`.
     #[serde(default)]
     conda: Vec<String>,
-    /// Recipe whose disk the build changes; it finds it in `$BASE`.
-    base: Option<String>,
+
     /// Whether the build adds the archives of [`CONTAINER_IMAGES`], which it finds in `$CONTAINER_IMAGES`.
     #[serde(default)]
     takes_container_images: bool,
@@ -99,12 +98,14 @@ struct Recipe {
 
 /// Environment variable that names a directory with archives of container images, as `docker save` writes them.
 const CONTAINER_IMAGES: &str = "BERTH_CONTAINER_IMAGES";
+/// Names another version of Kubernetes for the recipes that have it.
+const KUBERNETES: &str = "BERTH_KUBERNETES";
 
 /// What a build uses besides its recipe.
 struct Inputs {
     /// From Debian, each as `name version`.
     packages: Vec<String>,
-    base: Option<Image>,
+
     container_images: Vec<PathBuf>,
 }
 
@@ -150,44 +151,38 @@ pub(crate) fn check(name: &str) -> Result<()> {
 /// # Errors
 /// When the recipe is unknown, the mirror cannot be reached and no earlier package list exists, or the build fails.
 pub(crate) fn ensure(name: &str, refresh: bool) -> Result<Image> {
-    ensure_with(name, refresh, std::env::var_os(CONTAINER_IMAGES).as_deref().map(Path::new))
+    ensure_with_kubernetes(name, refresh, std::env::var(KUBERNETES).ok().as_deref())
 }
 
-/// Returns the directory with the conda packages of a recipe.
-///
-/// # Errors
-/// When the recipe is unknown, or they cannot be fetched.
-pub(crate) fn conda_packages(name: &str) -> Result<PathBuf> {
-    conda::ensure(&read_recipe(name)?.0.conda)
-}
-
-fn ensure_with(name: &str, refresh: bool, container_images: Option<&Path>) -> Result<Image> {
-    let (recipe, mut files) = read_recipe(name)?;
+/// `kubernetes` replaces the version in the recipe.
+pub(crate) fn ensure_with_kubernetes(name: &str, refresh: bool, kubernetes: Option<&str>) -> Result<Image> {
+    let (mut recipe, mut files) = read_recipe(name)?;
+    for package in recipe.conda.iter_mut().filter(|package| package.starts_with("kubernetes-")) {
+        if let Some(((program, _), version)) = package.split_once('=').zip(kubernetes) {
+            *package = format!("{program}={version}");
+            files.push(("package".to_owned(), package.clone().into()));
+        }
+    }
+    let container_images = std::env::var_os(CONTAINER_IMAGES).map(PathBuf::from);
     let container_images = container_images.filter(|_| recipe.takes_container_images);
-    let container_images = container_images.map(archives_in).transpose()?.unwrap_or_default();
+    let container_images = container_images.as_deref().map(archives_in).transpose()?.unwrap_or_default();
     for archive in &container_images {
         files.push(("container image".to_owned(), file_sha256(archive)?.into()));
     }
-    let base = recipe.base.as_deref().map(|base| ensure_with(base, refresh, None)).transpose()?;
-    files.extend(base.iter().map(|base| ("base".to_owned(), base.sha256.clone().into())));
     let cache = checkout::cache()?;
     let images = cache.join("images");
     fs::create_dir_all(&images).with_context(|| format!("cannot create {}", images.display()))?;
     let _lock = lock(&images.join(format!("{name}.lock")), name)?;
 
     let archive = Archive::open(&cache.join("apt").join(&recipe.release), &recipe.release)?;
-    let packages = if let Some(base) = &base {
-        base.packages.clone()
-    } else {
-        archive.refresh(refresh)?;
-        archive.resolve(recipe.kernel.as_deref(), &recipe.packages, recipe.install)?
-    };
+    archive.refresh(refresh)?;
+    let packages = archive.resolve(recipe.kernel.as_deref(), &recipe.packages, recipe.install)?;
     let key = key(&files, &packages);
     let dir = images.join(format!("{name}-{}", &key[..16]));
     if let Some(image) = read_finished(&dir)? {
         return Ok(image);
     }
-    build(name, &recipe, &archive, Inputs { packages, base, container_images }, &images, &dir)
+    build(name, &recipe, &archive, Inputs { packages, container_images }, &images, &dir)
 }
 
 /// The files `*.tar` of a directory, sorted.
@@ -304,7 +299,7 @@ fn read_finished(dir: &Path) -> Result<Option<Image>> {
 
 /// Builds in a temporary directory and renames it when it is complete.
 fn build(name: &str, recipe: &Recipe, archive: &Archive, inputs: Inputs, images: &Path, dir: &Path) -> Result<Image> {
-    let Inputs { packages, base, container_images } = inputs;
+    let Inputs { packages, container_images } = inputs;
     let started = Instant::now();
     eprintln!("image {name}: building, about {} s", recipe.build_takes_s);
     let scratch = tempfile::Builder::new()
@@ -319,7 +314,7 @@ fn build(name: &str, recipe: &Recipe, archive: &Archive, inputs: Inputs, images:
     for archive in &container_images {
         std::os::unix::fs::symlink(archive, containers.join(archive.file_name().unwrap_or_default()))?;
     }
-    if !recipe.install && base.is_none() {
+    if !recipe.install {
         eprintln!("image {name}: fetching {}", packages.join(", "));
         archive.download(&packages, &debs)?;
     }
@@ -338,7 +333,6 @@ fn build(name: &str, recipe: &Recipe, archive: &Archive, inputs: Inputs, images:
         .env("SOURCES", archive.sources_list())
         .env("INSTALL", recipe.kernel.iter().chain(&recipe.packages).cloned().collect::<Vec<_>>().join(","))
         .env("CONTAINER_IMAGES", &containers)
-        .envs(base.map(|base| ("BASE", base.path)))
         .env("LC_ALL", "C.UTF-8");
     if !recipe.conda.is_empty() {
         command.env("CONDA", conda::ensure(&recipe.conda)?);
@@ -428,7 +422,7 @@ mod tests {
     fn all_recipes_are_valid() {
         for name in recipes().unwrap() {
             let (recipe, files) = read_recipe(&name).unwrap();
-            assert_eq!(recipe.packages.is_empty(), recipe.base.is_some(), "{name}");
+            assert!(!recipe.packages.is_empty(), "{name}");
             assert!(files.iter().any(|(path, _)| path == "lib/disk.sh"), "{name}");
         }
     }

@@ -83,10 +83,8 @@ enum Program {
     WithRelease(&'static Release),
     /// The flow of this client of the Kubernetes API.
     Client(&'static str),
-    /// Cargo, with the programs of Kubernetes in the PATH.
-    WithKubernetes,
-    /// The life of a guest cluster in a lab.
-    GuestCluster,
+    /// The life of a guest cluster in a lab, by this script.
+    GuestCluster(&'static str),
     /// The long tests of the web console.
     Browser,
     /// Nothing, because the machine lacks what the phase needs; the text says what.
@@ -129,12 +127,12 @@ impl Phase {
             Program::Simulation(name) => {
                 checkout::command(&lab::target().join("simulation").join(name).to_string_lossy())
             }
-            Program::Cargo | Program::WithKubernetes => checkout::cargo(),
+            Program::Cargo => checkout::cargo(),
             Program::Search(target) => checkout::command(&fuzz::binary(target).to_string_lossy()),
             Program::Mixture(..)
             | Program::WithRelease(_)
             | Program::Client(_)
-            | Program::GuestCluster
+            | Program::GuestCluster(_)
             | Program::Browser
             | Program::Unavailable(_) => checkout::command("./x"),
         };
@@ -153,8 +151,8 @@ impl Phase {
             Program::WithRelease(release) => release::run_todays_tests(release),
             Program::Client(client) => kube::run(client),
             Program::Browser => crate::web::test_in_browser(true),
-            Program::WithKubernetes => guest_cluster::run_tests(self),
-            Program::GuestCluster => guest_cluster::run_in_lab(is_resumed),
+
+            Program::GuestCluster(script) => guest_cluster::run_in_lab(script, is_resumed),
             Program::Unavailable(reason) => bail!(Skipped((*reason).to_owned())),
             Program::Ours(_) | Program::Release(_) | Program::Simulation(_) | Program::Cargo => {
                 checkout::run(self.command().envs(tiny_image.map(|image| ("BERTH_IMAGE_TINY", image))))
@@ -167,12 +165,11 @@ impl Phase {
         let again = format!("./x soak {} --resume --only '{}'", part.name(), self.name);
         match &self.program {
             Program::Search(target) => fuzz::replay(target),
-            Program::GuestCluster => format!("go on in its lab: {again}"),
+            Program::GuestCluster(_) => format!("go on in its lab: {again}"),
             Program::Mixture(..)
             | Program::WithRelease(_)
             | Program::Client(_)
             | Program::Browser
-            | Program::WithKubernetes
             | Program::Unavailable(_) => format!("alone: {again}"),
             Program::Ours(_) | Program::Release(_) | Program::Simulation(_) | Program::Cargo => self.alone(),
         }

@@ -14,7 +14,7 @@ use crate::duration;
 
 const POOL_HELP: &str = "\
 A pool of workers is its name, and settings that commas separate: count=N, instancetype=NAME, cpus=N, memory=AMOUNT, \
-performance=TEMPLATE, disk-size=AMOUNT, class=NAME, on-hosts=SELECTOR, tolerate=TAINT for those of hosts, and for the Nodes \
+performance=TEMPLATE, disk-size=AMOUNT, class=NAME, min=N and max=N for the autoscaler (max=0 ends that), on-hosts=SELECTOR, tolerate=TAINT for those of hosts, and for the Nodes \
 label=KEY=VALUE and taint=KEY=VALUE:EFFECT. The last four may be repeated. A manifest can have all placement rules.";
 
 #[derive(Subcommand, Debug)]
@@ -37,7 +37,7 @@ pub(crate) enum Verb {
         /// File to write instead, which only you can read
         #[arg(long, value_name = "FILE", value_parser = crate::input::parse_regular_path)]
         file: Option<PathBuf>,
-        /// How long the certificate is valid; it cannot be revoked [default: 30d]
+        /// How long the certificate is valid [default: 30d]
         #[arg(long, value_name = "SPAN", value_parser = duration::parse)]
         valid_for: Option<Duration>,
     },
@@ -68,9 +68,28 @@ pub(crate) enum Verb {
         #[command(flatten)]
         waiting: FollowArgs,
     },
-    /// Change the pools, add-ons, SSH keys, timeouts or labels of a guest cluster
+    /// Change the pools, add-ons, settings, backups, SSH keys, timeouts or labels of a guest cluster
     #[command(after_help = POOL_HELP)]
     Update(Box<Update>),
+    /// Back up the etcd of a guest cluster now
+    Backup {
+        #[command(flatten)]
+        object: ObjectArgs,
+        #[command(flatten)]
+        waiting: FollowArgs,
+    },
+    /// List the backups of a guest cluster's etcd
+    Backups {
+        /// Name of the guest cluster
+        name: String,
+        /// Pool to look in [default: the one that gets its backups]
+        #[arg(long, value_name = "NAME")]
+        pool: Option<String>,
+    },
+    /// Replace the control plane of a guest cluster by one with the data of a backup
+    Restore(Restore),
+    /// End kubeconfigs of a guest cluster, or the token of its add-ons
+    Revoke(Revoke),
     /// Wait until a guest cluster is ready, and show its progress
     Wait {
         /// Name of the guest cluster
@@ -90,6 +109,80 @@ pub(crate) enum Verb {
         #[command(flatten)]
         waiting: FollowArgs,
     },
+}
+
+#[derive(Args, Debug)]
+#[group(id = "kube_restore")]
+pub(crate) struct Restore {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    /// Time of the backup, as 'berth kube backups' shows it [default: the newest]
+    #[arg(long, value_name = "TIME")]
+    pub(crate) backup: Option<String>,
+    /// Pool that has the backup [default: the one that gets its backups]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) pool: Option<String>,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) waiting: FollowArgs,
+}
+
+#[derive(Args, Debug)]
+#[group(id = "kube_revoke")]
+#[command(group = ArgGroup::new("what").required(true).multiple(true).args(["holders", "all_holders", "addon_token"]))]
+pub(crate) struct Revoke {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    /// Account whose kubeconfigs end; may be repeated
+    #[arg(long = "holder", value_name = "ACCOUNT", conflicts_with = "all_holders")]
+    pub(crate) holders: Vec<String>,
+    /// End the kubeconfigs of all accounts
+    #[arg(long)]
+    pub(crate) all_holders: bool,
+    /// End the token with which the add-ons call Berth; they get a new one
+    #[arg(long)]
+    pub(crate) addon_token: bool,
+    #[command(flatten)]
+    pub(crate) waiting: FollowArgs,
+}
+
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Settings of kubeadm; a change replaces the nodes that it concerns")]
+pub(crate) struct KubeadmArgs {
+    /// Further DNS name or address in the certificate of the API; may be repeated
+    #[arg(long = "api-name", value_name = "NAME")]
+    pub(crate) api_names: Vec<String>,
+    /// Flag of etcd, kube-apiserver, kube-controller-manager, kube-scheduler or kubelet; COMPONENT/NAME- removes it; may be repeated
+    #[arg(long = "flag", value_name = "COMPONENT/NAME=VALUE", value_parser = parse_label_change)]
+    pub(crate) flags: Vec<LabelChange>,
+    /// File that flags can name as /etc/kubernetes/berth/NAME; may be repeated [default for NAME: that of the file]
+    #[arg(long = "control-plane-file", value_name = "[NAME=]FILE")]
+    pub(crate) control_plane_files: Vec<String>,
+}
+
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Backups of etcd")]
+pub(crate) struct EtcdBackupArgs {
+    /// Pool that gets backups on a schedule and before each upgrade
+    #[arg(long, value_name = "NAME")]
+    pub(crate) backup_pool: Option<String>,
+    /// Time between two backups [default: 1h]
+    #[arg(long, value_name = "SPAN", value_parser = duration::parse)]
+    pub(crate) backup_every: Option<Duration>,
+    /// Keep so many of the newest backups [default without any rule: 24, and those of 7 days]
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) keep_last: Option<u32>,
+    /// Keep the newest backup of so many days
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) keep_daily: Option<u32>,
+    /// Keep the newest backup of so many weeks
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) keep_weekly: Option<u32>,
+    /// Keep the newest backup of so many months
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) keep_monthly: Option<u32>,
 }
 
 #[derive(Args, Debug)]
@@ -117,6 +210,10 @@ pub(crate) struct Create {
     pub(crate) networking: NetworkingArgs,
     #[command(flatten)]
     pub(crate) addons: AddonArgs,
+    #[command(flatten)]
+    pub(crate) kubeadm: KubeadmArgs,
+    #[command(flatten)]
+    pub(crate) backups: EtcdBackupArgs,
 }
 
 #[derive(Args, Debug)]
@@ -232,6 +329,8 @@ pub(crate) struct AddonFileArgs {
 #[command(group = ArgGroup::new("change").required(true).multiple(true).args([
     "pools", "remove_pool", "ssh_keys", "replace_after", "drain_timeout", "labels",
     "cni", "addons", "remove_addon", "cloud_controller", "storage_classes", "no_csi", "node_exporter", "images",
+    "api_names", "flags", "control_plane_files", "remove_api_name", "remove_control_plane_file",
+    "backup_pool", "backup_every", "keep_last", "keep_daily", "keep_weekly", "keep_monthly", "no_backups",
 ]))]
 pub(crate) struct Update {
     #[command(flatten)]
@@ -258,6 +357,19 @@ pub(crate) struct Update {
     pub(crate) waiting: FollowArgs,
     #[command(flatten)]
     pub(crate) addons: AddonChangeArgs,
+    #[command(flatten)]
+    pub(crate) kubeadm: KubeadmArgs,
+    /// Name that leaves the certificate of the API; may be repeated
+    #[arg(long, value_name = "NAME")]
+    pub(crate) remove_api_name: Vec<String>,
+    /// File that the control plane no longer gets; may be repeated
+    #[arg(long, value_name = "NAME")]
+    pub(crate) remove_control_plane_file: Vec<String>,
+    #[command(flatten)]
+    pub(crate) backups: EtcdBackupArgs,
+    /// Make no more backups; the existing ones stay
+    #[arg(long, conflicts_with = "EtcdBackupArgs")]
+    pub(crate) no_backups: bool,
 }
 
 #[derive(Args, Debug)]
@@ -349,6 +461,8 @@ fn set_pool_setting(pool: &mut NodePoolSpec, key: &str, value: &str) -> Result<(
         }
         "disk-size" => pool.disk_size = Some(amount()?),
         "class" => pool.storage_class = Some(value.into()),
+        "min" => pool.min = Some(number()?),
+        "max" => pool.max = Some(number()?),
         // A comma ends the setting, so several are the terms of one selector.
         "on-hosts" => {
             let terms = super::placement::parse_selector(value)?;
@@ -362,7 +476,7 @@ fn set_pool_setting(pool: &mut NodePoolSpec, key: &str, value: &str) -> Result<(
         "taint" => pool.taints.get_or_insert_default().push(value.parse::<NodeTaint>()?.to_string()),
         _ => {
             return Err(
-                "the settings are count, instancetype, cpus, memory, performance, disk-size, class, on-hosts, \
+                "the settings are count, instancetype, cpus, memory, performance, disk-size, class, min, max, on-hosts, \
                         tolerate, label and taint"
                     .into(),
             );

@@ -82,6 +82,9 @@ pub(crate) struct SettingsArgs {
     /// Propose moves away from hosts whose CPU use stays above this, such as 80%; 'off' ignores the load
     #[arg(long, value_name = "PERCENT|off", value_parser = parse_busy_cpu)]
     pub(crate) busy_cpu: Option<BusyCpu>,
+    /// Let a drain migrate VMs with the eviction strategy external once it has waited so long for their owners, such as 5m
+    #[arg(long, value_name = "SPAN|off", value_parser = parse_wait)]
+    pub(crate) migrate_external_after: Option<Duration>,
     #[command(flatten)]
     pub(crate) changes: OptionChanges,
     /// Request ID, a UUIDv7; requests with the same ID are executed only once
@@ -117,6 +120,15 @@ fn parse_busy_cpu(text: &str) -> Result<BusyCpu, String> {
     let number = text.strip_suffix('%').unwrap_or(text);
     let percent = number.parse().map_err(|_| format!("{text:?} is neither a percentage nor 'off'"))?;
     Ok(BusyCpu(Some(percent)))
+}
+
+/// The API has zero for `off`.
+fn parse_wait(text: &str) -> Result<Duration, String> {
+    if text.eq_ignore_ascii_case("off") {
+        return Ok(Duration::ZERO);
+    }
+    let wait = crate::duration::parse_with_unit(text)?;
+    if wait < Duration::from_secs(1) { Err("wait at least 1s, or write 'off'".into()) } else { Ok(wait) }
 }
 
 #[derive(Subcommand, Debug)]

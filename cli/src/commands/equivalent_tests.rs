@@ -65,6 +65,10 @@ fn answer(method: &str, exists: bool) -> Result<Vec<u8>, tonic::Status> {
         "GetDisruptionBudget" => {
             message!(DisruptionBudgetAnswer { budget: message!(DisruptionBudget { meta: meta }) }).encode_to_vec()
         }
+        "ListEtcdBackups" => {
+            let backups = vec![v1::EtcdBackup { saved_at_ms: 60_000, ..Default::default() }];
+            v1::ListEtcdBackupsResponse { backups, revision: 1 }.encode_to_vec()
+        }
         "PlanDrain" => message!(PlanDrainResponse { plan: v1::DrainPlan::default() }).encode_to_vec(),
         _ => Vec::new(),
     })
@@ -243,6 +247,7 @@ async fn forms_of_migrations_do_what_their_requests_do() {
         defaults: Some(serde_json::from_str::<MigrationOptions>(defaults).unwrap().into()),
         rebalance: v1::RebalanceMode::Automatic.into(),
         busy_cpu_percent: Some(80),
+        migrate_external_after_ms: Some(300_000),
     };
     check! {
         "CancelMigration" CancelMigrationRequest { project: "shop", name: UID };
@@ -282,6 +287,9 @@ async fn forms_of_guest_clusters_do_what_their_requests_do() {
         "ScaleGuestCluster" ScaleGuestClusterRequest { project: "shop", name: "a", pool: "control-plane", count: 3_u32 };
         "ScaleGuestCluster" ScaleGuestClusterRequest { project: "shop", name: "a", pool: "large", count: 0_u32 };
         "UpgradeGuestCluster" UpgradeGuestClusterRequest { project: "shop", name: "a", image: "next" };
+        "BackUpGuestCluster" BackUpGuestClusterRequest { project: "shop", name: "a" };
+        "RestoreGuestCluster" RestoreGuestClusterRequest { project: "shop", name: "a", pool: "vault", saved_at_ms: 60_000_u64 };
+        "RevokeGuestCredentials" RevokeGuestCredentialsRequest { project: "shop", name: "a", all_holders: true, addon_token: true };
         "DeleteGuestCluster" DeleteGuestClusterRequest { project: "shop", name: "a" };
         "GetKubeconfig" GetKubeconfigRequest { project: "shop", name: "a", valid_for_ms: 7 * 86_400_000_u64 };
     }

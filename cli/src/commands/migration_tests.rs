@@ -40,6 +40,7 @@ fn settings(method: &'static str) -> Step {
         defaults: Some(defaults),
         rebalance: v1::RebalanceMode::Automatic.into(),
         busy_cpu_percent: Some(80),
+        migrate_external_after_ms: None,
     };
     answer(method, &v1::ClusterMobilityAnswer { spec: Some(spec), meta: Some(meta("s")), ..Default::default() })
 }
@@ -163,10 +164,11 @@ async fn executed_proposals_fail_if_one_is_aborted() {
 #[tokio::test]
 async fn settings_keep_what_is_not_named() {
     assert_snapshot!(run_line("migration settings", vec![settings("GetClusterMobility")]).await.stdout, @r"
-    Max per cluster:  20
-    Max per host:     2
-    Rebalance:        automatic
-    Busy CPU:         80%
+    Max per cluster:   20
+    Max per host:      2
+    Rebalance:         automatic
+    Busy CPU:          80%
+    Migrate external:  off
 
     Unless a policy or the VM sets them
       Max downtime:   300ms
@@ -188,6 +190,7 @@ async fn settings_keep_what_is_not_named() {
         defaults: Some(defaults),
         rebalance: v1::RebalanceMode::Automatic.into(),
         busy_cpu_percent: None,
+        migrate_external_after_ms: None,
     };
     assert_eq!((request.spec, request.write.unwrap().expected_revision), (Some(expected), Some(7)));
     let both = run_line("migration settings --streams 2 --drop streams", vec![settings("GetClusterMobility")]).await;

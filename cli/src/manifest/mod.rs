@@ -311,12 +311,15 @@ pub(crate) fn parse(source: &str, text: &str) -> Result<Vec<Object>, Failure> {
             objects.extend(parse_document(*kind, source, document)?);
         }
     }
-    if let Some(object) =
-        objects.iter().find(|object| object.metadata().name.has_dots() && !matches!(object, Object::Image(_)))
-    {
+    for object in objects.iter().filter(|object| !matches!(object, Object::Volume(_))) {
         let (kind, name) = (object.kind(), &object.metadata().name);
-        return Err(Failure::failed(format!("{source}: {kind} {name}: only the name of an image may have dots"))
-            .code("BE-1007"));
+        let problem = match object {
+            _ if name.is_long() => "only the name of a volume may have more than 63 characters",
+            Object::Image(_) => continue,
+            _ if name.has_dots() => "only the name of an image or volume may have dots",
+            _ => continue,
+        };
+        return Err(Failure::failed(format!("{source}: {kind} {name}: {problem}")).code("BE-1007"));
     }
     if objects.is_empty() {
         return Err(Failure::failed(format!("{source} contains no document")).code("BE-1007"));

@@ -138,6 +138,7 @@ impl From<Dns> for v1::GuestDns {
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct Disk {
+    #[serde(deserialize_with = "Name::deserialize_with_dots")]
     name: Name,
     bus: Option<BusWord>,
     #[serde(default)]

@@ -1,10 +1,10 @@
 //! Guest clusters and their nodes as text.
 
-use berth_model::Millis;
 use berth_model::guest_cluster::{AddonFile, NodePool};
+use berth_model::{Bytes, Millis};
 use berth_view::GuestClusterView;
-use berth_view::guest_cluster::{GuestClusterStatusView, NodeView};
-use berth_view::spec::{GuestClusterSpec, NodePoolSpec, rule_lines};
+use berth_view::guest_cluster::{EtcdBackupView, GuestClusterStatusView, NodeView};
+use berth_view::spec::{EtcdBackupSpec, GuestClusterSpec, NodePoolSpec, rule_lines};
 
 use super::table::{Cell, Table, Tone, single_line};
 use super::{Style, fields, indented, key_value_list, keyword, section, text_or_dash, time_with_age};
@@ -68,6 +68,7 @@ pub(crate) fn show(cluster: &GuestClusterView, style: Style) -> String {
     let has_cni = spec.addons.iter().flatten().any(|addon| addon.name == AddonFile::CNI);
     let routing = if has_cni { "by the add-on cni" } else { "routed by Berth" };
     let of_status = |text: fn(&GuestClusterStatusView) -> &String| status.as_ref().map(text).cloned();
+    let kubeadm = spec.kubeadm.clone().unwrap_or_default();
     let rows = [
         ("Name", Some(metadata.name.clone())),
         ("Project", Some(metadata.project.clone())),
@@ -84,6 +85,15 @@ pub(crate) fn show(cluster: &GuestClusterView, style: Style) -> String {
         ("DNS servers", spec.dns_servers.as_ref().map(|servers| servers.join(", "))),
         ("Add-ons", Some(addon_names(spec).join(", "))),
         ("Add-on images", spec.images.as_ref().map(key_value_list)),
+        ("API names", kubeadm.api_names.map(|names| names.join(", "))),
+        ("Flags", kubeadm.flags.as_ref().map(key_value_list)),
+        ("Files", kubeadm.files.map(|files| files.into_iter().map(|file| file.name).collect::<Vec<_>>().join(", "))),
+        ("Backups of etcd", spec.etcd_backups.as_ref().map(schedule)),
+        (
+            "Last backup",
+            status.as_ref().and_then(|status| Some(time_with_age(status.last_backup.as_ref()?.saved_at, style))),
+        ),
+        ("Kubeconfigs of", status.as_ref().map(|status| status.kubeconfig_holders.join(", "))),
         ("Replace after", seconds(spec.replace_after_seconds)),
         ("Drain timeout", seconds(spec.drain_timeout_seconds)),
         ("Slow", (spec.slow == Some(true)).then(|| "yes: Kubernetes has long timeouts".to_owned())),
@@ -106,6 +116,35 @@ pub(crate) fn show(cluster: &GuestClusterView, style: Style) -> String {
     .concat()
 }
 
+fn schedule(spec: &EtcdBackupSpec) -> String {
+    let rules = [
+        ("last", spec.keep_last),
+        ("daily", spec.keep_daily),
+        ("weekly", spec.keep_weekly),
+        ("monthly", spec.keep_monthly),
+    ];
+    let rules: Vec<_> = rules.into_iter().filter_map(|(rule, count)| Some(format!("{rule} {}", count?))).collect();
+    let every = format_exactly(Millis::seconds(spec.every_seconds.unwrap_or_default()));
+    format!("every {every} into pool {}; keeps {}", spec.pool, rules.join(", "))
+}
+
+pub(crate) fn backups(backups: &[EtcdBackupView], style: Style) -> String {
+    if backups.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::new(["TIME", "AGE", "VERSION", "SIZE", "BEFORE UPGRADE"]);
+    for backup in backups {
+        table.add_row([
+            Cell::plain(backup.saved_at.to_string()),
+            Cell::plain(format_age(style.now.since(backup.saved_at))),
+            Cell::plain(&backup.version),
+            Cell::plain(Bytes::mib(backup.size_bytes.div_ceil(1 << 20)).to_string()),
+            Cell::plain(if backup.before_upgrade { "yes" } else { "no" }),
+        ]);
+    }
+    table.render(style.colour)
+}
+
 fn addon_names(spec: &GuestClusterSpec) -> Vec<String> {
     let built_in = [
         (spec.cloud_controller == Some(true)).then(|| "cloud controller manager".to_owned()),
@@ -119,6 +158,7 @@ fn pools(spec: &GuestClusterSpec, status: &GuestClusterStatusView, style: Style)
     let mut table = Table::new(["NAME", "READY", "CPUS", "MEMORY", "DISK", "PERFORMANCE", "DETAILS"]);
     for (name, pool) in [(NodePool::CONTROL_PLANE, &spec.control_plane)].into_iter().chain(workers(spec)) {
         let details = [
+            pool.max.map(|max| format!("scales from {} to {max}", pool.min.unwrap_or_default())),
             pool.instance_type.as_ref().map(|name| format!("instance type {name}")),
             pool.storage_class.as_ref().map(|name| format!("class {name}")),
             pool.labels.as_ref().map(|labels| format!("labels {}", key_value_list(labels))),

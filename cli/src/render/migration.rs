@@ -203,11 +203,13 @@ fn option_rows(options: &MigrationOptions) -> Vec<(&'static str, String)> {
 
 pub(crate) fn settings(settings: &MigrationSettingsView) -> String {
     let MigrationSettingsView { max_per_cluster, max_per_host, defaults, rebalance, busy_cpu_percent, .. } = settings;
+    let after = |wait| format!("after {}", format_exactly(Millis(wait)));
     let rows = [
         ("Max per cluster", max_per_cluster.to_string()),
         ("Max per host", max_per_host.to_string()),
         ("Rebalance", rebalance.clone()),
         ("Busy CPU", busy_cpu_percent.map_or_else(|| "off".into(), |percent| format!("{percent}%"))),
+        ("Migrate external", settings.migrate_external_after_ms.map_or_else(|| "off".into(), after)),
     ];
     let built_in = MigrationOptions::from(v1::MigrationSettings::from(&MigrationSettings::default()));
     fields(&rows) + &section("Unless a policy or the VM sets them", &option_rows(&defaults.or(built_in)))

@@ -9,6 +9,7 @@ use berth_model::host::{Eviction, Host};
 use berth_model::session::{Absent, DesiredEntry, DesiredNic, DesiredVm, PlacedVm, Present, SeedData};
 use berth_model::storage::VmStorage;
 use berth_model::vm::{Nic, Resources, Vm, VmSpec};
+use berth_model::volume::Disk;
 use berth_model::{Epoch, HostUid, Incarnation, Stamp, VmUid};
 use berth_state::record::decode_seed_data;
 use berth_state::{Change, Cluster, ObjectVersions};
@@ -201,6 +202,7 @@ fn host_relevant_fields(vm: &Vm) -> impl PartialEq {
         unplaced: _,
         observed: _,
         protected_since: _,
+        evicted_run: _,
     } = vm;
     let counters = (*restart_count, *power, *plug_count);
     (&meta.project, &meta.name, meta.is_deleting(), spec, counters, nics, assignment)
@@ -268,7 +270,8 @@ fn build_entry(
         image_name: image.name.clone(),
         image: image.sha256,
         disk_size: *disk_size,
-        disks: disks.clone(),
+        // Hosts of release 0.3 accept no other names.
+        disks: disks.iter().map(|disk| Disk { name: disk.name.as_label(disk.volume.0), ..disk.clone() }).collect(),
         run: *run,
         resources: resources.clone(),
         restart_count: vm.restart_count,

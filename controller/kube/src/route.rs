@@ -41,7 +41,7 @@ impl Api {
             [root @ ("api" | "apis")] => return discovery::root(call, *root == "api"),
             ["apis", group] => return ok(discovery::group(group)?),
             ["openapi", "v2"] if call.header(&http::header::ACCEPT).contains("protobuf") => {
-                return Ok(response::bytes(200, "application/octet-stream", openapi::EMPTY_V2));
+                return Ok(response::bytes(200, "application/octet-stream", openapi::V2_AS_PROTOBUF.clone()));
             }
             ["openapi", "v2"] => return Ok(response::bytes(200, "application/json", openapi::V2.clone())),
             ["openapi", "v3", path @ ..] => {

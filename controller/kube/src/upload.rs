@@ -31,7 +31,7 @@ use crate::reconcile::upload;
 use crate::route::decode_unstored;
 use crate::show::volume::{CLONING, awaits_upload};
 use crate::status::{Result, Status};
-use crate::translate::volume::parse_name;
+use crate::translate::volume::parse_claim_name;
 use crate::wire::request::{Call, Target};
 use crate::wire::response::{self, Response};
 use crate::{Api, RequestBody};
@@ -119,7 +119,7 @@ impl Api {
         let token = UploadToken {
             actor: call.client.actor.clone(),
             project: target.namespace.clone().unwrap_or_else(Name::default_project),
-            volume: parse_name(request["spec"]["pvcName"].text(), "spec.pvcName")?,
+            volume: parse_claim_name(request["spec"]["pvcName"].text(), "spec.pvcName")?,
             issued_at: self.control.now(),
             issued_in: self.control.applied_state().revision,
         };

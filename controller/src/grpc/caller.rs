@@ -40,7 +40,8 @@ write_requests! {
     v1::CreateInstanceTypeRequest, v1::DeleteInstanceTypeRequest, v1::CreatePreferenceRequest,
     v1::DeletePreferenceRequest, v1::CreateNetworkRequest, v1::UpdateNetworkRequest, v1::DeleteNetworkRequest,
     v1::PutGuestClusterRequest, v1::ScaleGuestClusterRequest, v1::UpgradeGuestClusterRequest,
-    v1::DeleteGuestClusterRequest,
+    v1::DeleteGuestClusterRequest, v1::RevokeGuestCredentialsRequest, v1::BackUpGuestClusterRequest,
+    v1::RestoreGuestClusterRequest,
     v1::AttachDiskRequest, v1::DetachDiskRequest, v1::AttachNicRequest, v1::DetachNicRequest, v1::CreateVolumeRequest,
     v1::UpdateVolumeRequest, v1::DeleteVolumeRequest, v1::CreateProjectRequest, v1::UpdateProjectRequest,
     v1::DeleteProjectRequest, v1::CreateAccountRequest, v1::UpdateAccountRequest, v1::DeleteAccountRequest,
@@ -137,7 +138,7 @@ read_requests! {
     v1::GetPoolRequest, v1::ListPoolsRequest, v1::ListStorageClassesRequest, v1::GetSnapshotRequest,
     v1::GetMigrationRequest, v1::ListMigrationsRequest, v1::GetMigrationPolicyRequest, v1::ListMigrationPoliciesRequest,
     v1::GetClusterMobilityRequest, v1::GetFailoverSettingsRequest, v1::GetFailoverStatusRequest,
-    v1::GetGuestClusterRequest, v1::ListGuestClustersRequest,
+    v1::GetGuestClusterRequest, v1::ListGuestClustersRequest, v1::ListEtcdBackupsRequest,
     v1::ExplainFailoverRequest, v1::GetBmcRequest, v1::GetPowerRequest, v1::ListHostEventsRequest,
     v1::ListSnapshotsRequest, v1::ExportSnapshotRequest, v1::GetJobRequest, v1::ListJobsRequest,
     v1::GetNetworkObjectRequest, v1::ListNetworkObjectsRequest, v1::TraceConnectionRequest,
@@ -172,7 +173,7 @@ pub(super) fn actor<T>(request: &Request<T>) -> Result<Actor, Status> {
         Role::Controller => ActorRole::Controller,
         Role::Host => ActorRole::Host,
         Role::Operator => ActorRole::Operator,
-        Role::Scraper => return Err(error::role_not_allowed(&peer.identity, super::OPERATOR_ROLES)),
+        Role::Scraper | Role::Autoscaler => return Err(error::role_not_allowed(&peer.identity, super::OPERATOR_ROLES)),
     };
     Ok(Actor { role, name: peer.identity.name().to_owned() })
 }

@@ -47,7 +47,7 @@ impl Service {
                 let status = view.hosts.values().find(|host| host.meta.name.as_str() == subject.name());
                 Some(status.map_or_else(|| client_address.to_owned(), |host| host.address.clone()))
             }
-            Role::Operator | Role::Scraper => None,
+            Role::Operator | Role::Scraper | Role::Autoscaler => None,
         }
     }
 

@@ -6,7 +6,11 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use berth_model::{Actor, Name, VmUid};
+use berth_control::ports::Hosts as _;
+use berth_model::session::UserData;
+use berth_model::storage::EtcdAction;
+use berth_model::{Actor, Name, Uid, VmUid};
+use berth_pki::IssuedCertificate;
 use berth_proto::v1;
 use berth_proto::v1::attach_input::Input;
 use berth_proto::v1::attach_output::Output;
@@ -16,12 +20,15 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio_util::sync::CancellationToken;
 
 use super::{ServiceContext, access};
+use crate::authority;
 use crate::guest_cluster::Infrastructure;
 
 /// The most that one message to a host may carry.
 const PIECE_BYTES: usize = 64 << 10;
 /// More than a boot writes after cloud-init's first command.
 const CONSOLE_BYTES: usize = 128 << 10;
+/// A host may have died a moment ago. What three cannot do is a fault of the pool.
+const MAX_POOL_ATTEMPTS: usize = 3;
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
@@ -142,5 +149,23 @@ impl Infrastructure for GuestInfrastructure {
 
     fn controller_authorities(&self) -> Option<String> {
         self.context.cluster_handle.applied_state().authority.as_ref()?.trusted_certificates()
+    }
+
+    fn autoscaler_certificate(&self, name: &str) -> Result<IssuedCertificate, String> {
+        authority::issue_to_autoscaler(&self.context.cluster_handle, name)
+            .map_err(|error| format!("the autoscaler gets no certificate: {error}"))
+    }
+
+    async fn call_pool(&self, pool: &Name, cluster: Uid, action: EtcdAction) -> Result<Vec<UserData>, String> {
+        let (call, hosts) =
+            self.context.cluster_handle.etcd_backup_call(pool, cluster, action).map_err(|error| error.message)?;
+        let mut problem = format!("no host of release 0.4 or later can use the pool {pool}");
+        for host in hosts.iter().take(MAX_POOL_ATTEMPTS) {
+            match self.context.hosts.call_backup_pool(host, &call).await {
+                Ok(answer) => return Ok(answer.files),
+                Err(error) => problem = format!("pool {pool}: {error}"),
+            }
+        }
+        Err(problem)
     }
 }

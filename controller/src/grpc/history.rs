@@ -58,6 +58,7 @@ impl ObjectSelection {
         let project = admit::parse_project(project).map_err(error::status)?;
         let name = (!name.is_empty()).then(|| match kind {
             Some(ObjectKind::Image) => admit::parse_image_name(name),
+            Some(ObjectKind::Volume) => admit::parse_volume_name("name", name),
             _ => admit::parse_name("name", name),
         });
         let name = name.transpose().map_err(error::status)?;

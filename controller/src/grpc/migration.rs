@@ -207,7 +207,14 @@ impl MigrationService for Service {
         let (caller, id, request) = caller::parse_write_request("UpdateClusterMobility", request)?;
         let target = caller::target(request.write.as_ref(), "", "");
         let spec = request.spec.ok_or_else(|| error::missing("spec"))?;
-        let spec = ClusterMobilitySpec::try_from(spec).map_err(malformed_spec)?;
+        let knows_wait = spec.migrate_external_after_ms.is_some();
+        let mut spec = ClusterMobilitySpec::try_from(spec).map_err(malformed_spec)?;
+        // A client of release 0.3 replaces all settings that it knows.
+        if !knows_wait {
+            let view =
+                self.0.cluster_handle.view(berth_control::Consistency::Linearizable).await.map_err(error::status)?;
+            spec.migrate_external_after = view.mobility_spec().migrate_external_after;
+        }
         let done = self.0.cluster_handle.set_cluster_mobility(&caller, &target, spec).await.map_err(error::status)?;
         Ok(settings_answer(&done.view, done.revision.0, id))
     }

@@ -10,6 +10,7 @@ mod access;
 mod account;
 mod agent;
 mod auth;
+mod autoscaler;
 mod backup;
 mod browse;
 mod caller;
@@ -60,6 +61,7 @@ use std::time::Duration;
 
 use berth_control::Control;
 use berth_pki::{AcceptedAny, Credentials, Role};
+use berth_proto::autoscaler::cloud_provider_server::CloudProviderServer;
 use berth_proto::v1::access_service_server::AccessServiceServer;
 use berth_proto::v1::account_service_server::AccountServiceServer;
 use berth_proto::v1::agent_service_server::AgentServiceServer;
@@ -268,6 +270,12 @@ pub(crate) async fn serve(
         .add_service(guarded!(PeerServiceServer, peer::Service(context.clone()), &[Role::Controller], limit))
         .add_service(guarded!(AgentServiceServer, agent::Service(context.clone()), &[Role::Host], AGENT_MESSAGE_LIMIT))
         .add_service(guarded!(DirectoryServiceServer, directory::Service(context.clone()), &[Role::Host], limit))
+        .add_service(guarded!(
+            CloudProviderServer,
+            autoscaler::Service(context.cluster_handle.clone()),
+            &[Role::Autoscaler],
+            limit
+        ))
         .add_service(health_service)
         .add_service(InterceptedService::new(reflection, guard(&Role::ALL)))
         .prepare();

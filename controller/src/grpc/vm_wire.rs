@@ -25,7 +25,8 @@ pub fn parse_page_token(token: &str) -> Result<Option<(Name, Name)>, Status> {
     if token.is_empty() {
         return Ok(None);
     }
-    let parsed = token.split_once('/').and_then(|(project, name)| Some((project.parse().ok()?, name.parse().ok()?)));
+    let parsed =
+        token.split_once('/').and_then(|(project, name)| Some((project.parse().ok()?, Name::subdomain(name).ok()?)));
     parsed.map(Some).ok_or_else(|| {
         to_status(
             Code::InvalidArgument,

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use berth_model::VmUid;
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE, HOST, USER_AGENT};
-use http::{Method, Request, StatusCode};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio_rustls::TlsConnector;
 
 use super::{Infrastructure, console};
@@ -129,7 +130,25 @@ impl Client {
         self.send(Method::PATCH, &path, "application/apply-patch+yaml", Some(object)).await
     }
 
+    /// For an answer of any length that has one message in each line.
+    pub(super) async fn post_for_stream(mut self, path: &str) -> Result<Messages, String> {
+        let response = self.request(Method::POST, path, "application/json", Some(&json!({}))).await?;
+        Ok(Messages { body: response.into_body(), buffer: Vec::new(), client: self })
+    }
+
     async fn send(&mut self, method: Method, path: &str, kind: &str, body: Option<&Value>) -> Result<Answer, String> {
+        let (head, body) = self.request(method, path, kind, body).await?.into_parts();
+        let body = Limited::new(body, MAX_ANSWER_BYTES).collect().await.map_err(|error| broken(self.server, &error))?;
+        Ok(Answer { status: head.status, body: serde_json::from_slice(&body.to_bytes()).unwrap_or_default() })
+    }
+
+    async fn request(
+        &mut self,
+        method: Method,
+        path: &str,
+        kind: &str,
+        body: Option<&Value>,
+    ) -> Result<Response<Incoming>, String> {
         let server = self.server;
         let request = Request::builder()
             .method(method)
@@ -141,10 +160,35 @@ impl Client {
             .body(Full::from(body.map(Value::to_string).unwrap_or_default()))
             .map_err(|error| format!("a request for {} is invalid: {error}", server.title))?;
         self.sender.ready().await.map_err(|error| broken(server, &error))?;
-        let (head, body) =
-            self.sender.send_request(request).await.map_err(|error| broken(server, &error))?.into_parts();
-        let body = Limited::new(body, MAX_ANSWER_BYTES).collect().await.map_err(|error| broken(server, &error))?;
-        Ok(Answer { status: head.status, body: serde_json::from_slice(&body.to_bytes()).unwrap_or_default() })
+        self.sender.send_request(request).await.map_err(|error| broken(server, &error))
+    }
+}
+
+pub(super) struct Messages {
+    client: Client,
+    body: Incoming,
+    buffer: Vec<u8>,
+}
+
+impl Messages {
+    /// None at the end. A line that is no JSON is null.
+    pub(super) async fn next(&mut self) -> Result<Option<Value>, String> {
+        let mut searched = 0;
+        loop {
+            if let Some(at) = self.buffer[searched..].iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = self.buffer.drain(..=searched + at).collect();
+                return Ok(Some(serde_json::from_slice(&line).unwrap_or_default()));
+            }
+            searched = self.buffer.len();
+            if searched > MAX_ANSWER_BYTES {
+                return Err(broken(self.client.server, &"a message is too long"));
+            }
+            match self.body.frame().await.transpose().map_err(|error| broken(self.client.server, &error))? {
+                Some(frame) => self.buffer.extend(frame.into_data().unwrap_or_default()),
+                None if self.buffer.is_empty() => return Ok(None),
+                None => self.buffer.push(b'\n'),
+            }
+        }
     }
 }
 

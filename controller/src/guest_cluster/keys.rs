@@ -22,6 +22,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use zeroize::Zeroizing;
 
+use super::rights::holder_group;
+
 const HOUR: Duration = Duration::from_secs(3600);
 /// Kubernetes cannot replace its authorities without an outage, so they outlive the cluster.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
@@ -149,7 +151,8 @@ impl Certified {
     }
 }
 
-/// A kubeconfig with a new certificate for an administrator. Its rights come from a binding, which can be deleted.
+/// A kubeconfig with a new certificate for an administrator. Unless `user` is a holder, it has kubeadm's group, which
+/// nodes need too, and cannot be revoked.
 pub(crate) fn kubeconfig(
     access: &GuestAccess,
     user: &str,
@@ -158,7 +161,13 @@ pub(crate) fn kubeconfig(
 ) -> Result<String, String> {
     let authority = Keys::parse(&access.keys.0)?.kubernetes;
     let lifetime = lifetime.min(AUTHORITY_LIFETIME);
-    let own = authority.issue_client(user, "kubeadm:cluster-admins", now, lifetime).map_err(unusable)?;
+    let group = access
+        .cluster
+        .requests
+        .holders
+        .get(user)
+        .map_or_else(|| "kubeadm:cluster-admins".to_owned(), |id| holder_group(id));
+    let own = authority.issue_client(user, &group, now, lifetime).map_err(unusable)?;
     let (name, address) = (&access.cluster.meta.name, access.cluster.spec.networking.api_address);
     // In quotes, because YAML takes names such as `no` and `1e3` for something else.
     let (name, account) = (json!(name.as_str()), json!(format!("{user}@{name}")));

@@ -2,15 +2,19 @@
 //!
 //! It names neither a version nor container images: the node adds those of its own image.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use berth_model::guest_cluster::{API_PORT, GuestCluster, GuestNode, NodeTaint, PodNetwork};
+use berth_model::guest_cluster::{API_PORT, GuestCluster, GuestNode, KubeadmSettings, NodeTaint, PodNetwork};
 use serde_json::{Value, json};
 
+use super::PROVIDER_PREFIX;
 use super::keys::JoinToken;
 
 /// Kubernetes 1.31 and later read it.
 const API_VERSION: &str = "kubeadm.k8s.io/v1beta4";
+/// Where the control plane may write, such as the audit log.
+const LOG_DIRECTORY: &str = "/var/log/kubernetes";
 /// The label and the taint of control-plane nodes.
 pub(super) const CONTROL_PLANE_ROLE: &str = "node-role.kubernetes.io/control-plane";
 
@@ -39,11 +43,23 @@ pub(super) fn join(cluster: &GuestCluster, node: &GuestNode, token: &JoinToken, 
     to_yaml(&join)
 }
 
-/// Files for kubeadm's directory of patches. On emulated nodes, probes would kill programs that are only slow.
+/// Files for kubeadm's directory of patches.
 pub(super) fn patches(cluster: &GuestCluster, node: &GuestNode) -> Vec<(String, Value)> {
-    if !cluster.spec.is_slow || !node.is_control_plane() {
+    if !node.is_control_plane() {
         return Vec::new();
     }
+    let mut patches = if cluster.spec.is_slow { slow_patches(node) } else { Vec::new() };
+    // The field `etcd` of the configuration belongs to the image. Of two flags with one name, the last counts.
+    let slow =
+        [("heartbeat-interval", "1000"), ("election-timeout", "10000")].into_iter().filter(|_| cluster.spec.is_slow);
+    let append = |(name, value)| json!({"op": "add", "path": "/spec/containers/0/command/-", "value": format!("--{name}={value}")});
+    let flags: Vec<_> = slow.chain(cluster.spec.kubeadm.flags_of("etcd")).map(append).collect();
+    patches.extend((!flags.is_empty()).then(|| ("etcd1+json.json".to_owned(), flags.into())));
+    patches
+}
+
+/// On emulated nodes, probes would kill programs that are only slow.
+fn slow_patches(node: &GuestNode) -> Vec<(String, Value)> {
     let pod = |name: &str| {
         let container = json!({"name": name, "livenessProbe": null, "readinessProbe": null, "startupProbe": null, "env": [
             // Collecting garbage less often saves much of the time of a start.
@@ -54,9 +70,6 @@ pub(super) fn patches(cluster: &GuestCluster, node: &GuestNode) -> Vec<(String, 
     };
     let programs = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
     let mut patches: Vec<_> = programs.map(|name| (format!("{name}0+strategic.json"), pod(name))).into();
-    let append = |flag| json!({"op": "add", "path": "/spec/containers/0/command/-", "value": flag});
-    patches
-        .push(("etcd1+json.json".into(), json!(["--heartbeat-interval=1000", "--election-timeout=10000"].map(append))));
     patches.push((
         "corednsdeployment+strategic.json".into(),
         json!({"spec": {"replicas": 1, "template": pod("coredns")}}),
@@ -85,7 +98,7 @@ fn node_configuration(kind: &str, cluster: &GuestCluster, node: &GuestNode) -> V
     }
     // KubeVirt's CSI driver finds the VM by it. A kubelet that left this to the cloud controller manager would run no pods
     // while that is missing.
-    let provider = format!("kubevirt://{}", node.name);
+    let provider = format!("{PROVIDER_PREFIX}{}", node.name);
     let mut kubelet = vec![("provider-id", provider.as_str())];
     let mut timeouts = json!({});
     if cluster.spec.is_slow {
@@ -106,7 +119,7 @@ fn node_configuration(kind: &str, cluster: &GuestCluster, node: &GuestNode) -> V
         "nodeRegistration": {
             "name": node.name.as_str(),
             "taints": taints,
-            "kubeletExtraArgs": flags(&kubelet),
+            "kubeletExtraArgs": flags(cluster, KubeadmSettings::KUBELET, &kubelet),
             // Admission has its own minimum.
             "ignorePreflightErrors": ["NumCPU", "Mem"],
         },
@@ -129,8 +142,9 @@ fn cluster_configuration(cluster: &GuestCluster) -> Value {
         "encryptionAlgorithm": "ECDSA-P256",
         "networking": {"podSubnet": networking.pod_subnet.to_string(), "serviceSubnet": networking.service_subnet.to_string()},
     });
+    let (mut api_server, mut scheduler, settings) = (Vec::new(), Vec::new(), &cluster.spec.kubeadm);
     if cluster.spec.is_slow {
-        let shared = [
+        scheduler = vec![
             // A program that cannot renew its lease in time exits, and its successor waits for the whole lease.
             ("leader-elect-lease-duration", "200s"),
             ("leader-elect-renew-deadline", "170s"),
@@ -139,15 +153,38 @@ fn cluster_configuration(cluster: &GuestCluster) -> Value {
             ("tls-cert-file", "/etc/kubernetes/pki/apiserver.crt"),
             ("tls-private-key-file", "/etc/kubernetes/pki/apiserver.key"),
         ];
-        controller_manager.extend(shared);
+        controller_manager.extend(&scheduler);
         controller_manager.push(("node-monitor-grace-period", "4m"));
-        let pki = json!({"name": "pki", "hostPath": "/etc/kubernetes/pki", "mountPath": "/etc/kubernetes/pki", "readOnly": true});
-        configuration["scheduler"] = json!({"extraArgs": flags(&shared), "extraVolumes": [pki]});
-        let waits = [("request-timeout", "5m"), ("etcd-healthcheck-timeout", "1m"), ("etcd-readycheck-timeout", "1m")];
-        configuration["apiServer"] = json!({"extraArgs": flags(&waits)});
+        api_server =
+            vec![("request-timeout", "5m"), ("etcd-healthcheck-timeout", "1m"), ("etcd-readycheck-timeout", "1m")];
     }
-    configuration["controllerManager"] = json!({"extraArgs": flags(&controller_manager)});
+    for (field, component, own) in [
+        ("apiServer", "kube-apiserver", api_server),
+        ("controllerManager", "kube-controller-manager", controller_manager),
+        ("scheduler", "kube-scheduler", scheduler),
+    ] {
+        // The image may set a field that is left out.
+        if !own.is_empty() || settings.flags_of(component).next().is_some() {
+            configuration[field] =
+                json!({"extraArgs": flags(cluster, component, &own), "extraVolumes": volumes(cluster, component)});
+        }
+    }
+    if !settings.api_names.is_empty() {
+        configuration["apiServer"]["certSANs"] = json!(settings.api_names);
+    }
     configuration
+}
+
+/// The directories of the node that the flags of a component name.
+fn volumes(cluster: &GuestCluster, component: &str) -> Vec<Value> {
+    let is_named = |path: &str| cluster.spec.kubeadm.flags_of(component).any(|(_, value)| value.starts_with(path));
+    let all = [
+        ("pki", "/etc/kubernetes/pki", cluster.spec.is_slow && component == "kube-scheduler"),
+        ("files", KubeadmSettings::FILES_DIRECTORY, is_named(KubeadmSettings::FILES_DIRECTORY)),
+        ("logs", LOG_DIRECTORY, is_named(LOG_DIRECTORY)),
+    ];
+    let volume = |(name, path, _)| json!({"name": name, "hostPath": path, "mountPath": path, "readOnly": path != LOG_DIRECTORY, "pathType": "DirectoryOrCreate"});
+    all.into_iter().filter(|(.., is_needed)| *is_needed).map(volume).collect()
 }
 
 fn kubelet_configuration(cluster: &GuestCluster) -> Value {
@@ -164,8 +201,10 @@ fn endpoint(cluster: &GuestCluster) -> String {
     format!("{}:{API_PORT}", cluster.spec.networking.api_address)
 }
 
-fn flags(flags: &[(&str, &str)]) -> Value {
-    flags.iter().map(|(name, value)| json!({"name": name, "value": value})).collect()
+/// Those of the owner replace Berth's own.
+fn flags(cluster: &GuestCluster, component: &str, own: &[(&str, &str)]) -> Value {
+    let all: BTreeMap<_, _> = own.iter().copied().chain(cluster.spec.kubeadm.flags_of(component)).collect();
+    all.iter().map(|(name, value)| json!({"name": name, "value": value})).collect()
 }
 
 /// One line for each field. Its value is JSON, which YAML reads, and in which all text is quoted.

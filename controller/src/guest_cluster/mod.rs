@@ -4,12 +4,15 @@
 
 mod addons;
 mod apply;
+mod backups;
 mod client;
 mod console;
 mod etcd;
 mod keys;
 mod kubeadm;
 mod nodes;
+mod rights;
+mod system;
 #[cfg(test)]
 mod tests;
 mod user_data;
@@ -18,15 +21,20 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use berth_control::guest_cluster::{GuestAccess, GuestAction, GuestPort, NodeConsole, Survey};
-use berth_model::guest_cluster::{API_PORT, GuestCluster, GuestNode};
+use berth_control::guest_cluster::{BackupOrder, BootFacts, GuestAccess, GuestAction, GuestPort, NodeConsole, Survey};
+use berth_model::guest_cluster::{API_PORT, EtcdBackup, GuestCluster, GuestNode};
+use berth_model::session::UserData;
+use berth_model::storage::EtcdAction;
 use berth_model::vm::Vm;
-use berth_model::{Name, Timestamp, VmUid};
+use berth_model::{Name, Timestamp, Uid, VmUid};
+use berth_pki::IssuedCertificate;
 use tokio::io::DuplexStream;
 
+pub(crate) use backups::{list as list_backups, verify as verify_backup};
 use client::{Client, Server};
 use keys::Keys;
 pub(crate) use keys::kubeconfig;
+pub(crate) use nodes::labels as node_labels;
 
 use crate::environment::now;
 
@@ -34,10 +42,15 @@ use crate::environment::now;
 /// cluster, so that a client can try one address after the other.
 pub(crate) const CONTROLLERS_NAME: &str = "controllers.berth.internal";
 
+/// Starts the provider ID of a Node, which ends with its name.
+pub(crate) const PROVIDER_PREFIX: &str = "kubevirt://";
+
 /// Time for a call that makes a few requests.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time to apply all add-ons, which can be hundreds of objects.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(200);
+/// Time to send a backup of the largest size that etcd supports, 8 GiB, at 8 MiB/s.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1024);
 /// Emulated nodes get so many times as long.
 const SLOW_FACTOR: u32 = 6;
 
@@ -58,6 +71,11 @@ pub(crate) trait Infrastructure: Send + Sync + 'static {
 
     /// The certificate authorities of the controllers, in PEM.
     fn controller_authorities(&self) -> Option<String>;
+
+    fn autoscaler_certificate(&self, name: &str) -> Result<IssuedCertificate, String>;
+
+    /// Has a host execute the action on the backups of this guest cluster. Returns the files that it has read.
+    async fn call_pool(&self, pool: &Name, cluster: Uid, action: EtcdAction) -> Result<Vec<UserData>, String>;
 }
 
 pub(crate) struct Port<I>(pub(crate) I);
@@ -91,23 +109,26 @@ impl<'a> Call<'a> {
         // Kubernetes reads this from a majority of etcd.
         let namespace = api.get("/api/v1/namespaces/kube-system").await?;
         let identity = namespace.as_ref().and_then(|namespace| namespace["metadata"]["uid"].as_str());
-        Ok(Survey {
-            identity: identity.ok_or("the API server is starting")?.to_owned(),
-            nodes: nodes::survey(&mut api).await?,
-            unready_addons: addons::unready(&mut api, self.cluster).await?,
-            members: etcd::members(self, server).await?,
-        })
+        let identity = identity.ok_or("the API server is starting")?.to_owned();
+        let nodes = nodes::survey(&mut api).await?;
+        let (mut unready_addons, is_one_missing) = addons::unready(&mut api, self.cluster).await?;
+        let behind = system::outdated(&mut api, self.cluster).await?;
+        unready_addons.extend(behind.iter().map(|update| format!("{} gets the image {}", update.name, update.image)));
+        let (members, oldest_etcd) = etcd::members(self, server).await?;
+        let are_addons_outdated = is_one_missing || !behind.is_empty();
+        Ok(Survey { identity, nodes, members, unready_addons, are_addons_outdated, oldest_etcd })
     }
 
     async fn act(&self, server: VmUid, action: &GuestAction) -> Result<(), String> {
         let api = self.api_server(server);
         match action {
-            GuestAction::Admit(node) => nodes::admit(self, &mut api.await?, &node.name).await,
+            GuestAction::Admit(node) => nodes::admit(self, &mut api.await?, node).await,
             GuestAction::Welcome(node) => nodes::welcome(self, &mut api.await?, node).await,
             GuestAction::Drain(name) => nodes::drain(self, &mut api.await?, name).await,
             GuestAction::Forget(name) => nodes::forget(self, &mut api.await?, name).await,
             GuestAction::RemoveMember(id) => etcd::remove_member(self, server, *id).await,
-            GuestAction::ApplyAddons { files, token } => addons::apply(self, &mut api.await?, files, token).await,
+            GuestAction::ApplyAddons { files, access } => addons::apply(self, &mut api.await?, files, access).await,
+            GuestAction::BindHolders => rights::bind_holders(&mut api.await?, self.cluster).await,
         }
     }
 }
@@ -118,8 +139,8 @@ impl<I: Infrastructure> GuestPort for Port<I> {
         Keys::generate(now)?.to_bytes()
     }
 
-    fn user_data(&self, access: &GuestAccess, node: &GuestNode, mtu: u16) -> Result<Vec<u8>, String> {
-        Ok(user_data::render(&access.cluster, &Keys::parse(&access.keys.0)?, node, mtu)?.into_bytes())
+    fn user_data(&self, access: &GuestAccess, node: &GuestNode, facts: &BootFacts) -> Result<Vec<u8>, String> {
+        Ok(user_data::render(&access.cluster, &Keys::parse(&access.keys.0)?, node, facts)?.into_bytes())
     }
 
     fn controller_endpoints(&self) -> Vec<SocketAddr> {
@@ -140,5 +161,15 @@ impl<I: Infrastructure> GuestPort for Port<I> {
     async fn read_console(&self, vm: &Vm) -> Result<NodeConsole, String> {
         let read = tokio::time::timeout(CALL_TIMEOUT, self.0.read_console(vm.uid())).await;
         Ok(console::parse(&read.map_err(|_| "its host does not send the console")??))
+    }
+
+    async fn back_up(&self, access: &GuestAccess, server: &Vm, order: &BackupOrder) -> Result<EtcdBackup, String> {
+        let call = Call::new(&self.0, access)?;
+        call.within(TRANSFER_TIMEOUT, Box::pin(backups::back_up(&call, server.uid(), order))).await
+    }
+
+    async fn deliver(&self, access: &GuestAccess, founder: &Vm, backup: &EtcdBackup) -> Result<(), String> {
+        let call = Call::new(&self.0, access)?;
+        call.within(TRANSFER_TIMEOUT, Box::pin(backups::deliver(&call, founder.uid(), backup))).await
     }
 }

@@ -1,29 +1,31 @@
 //! The Nodes of a guest cluster: their tokens, labels and taints, and their drain.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use berth_control::guest_cluster::SurveyedNode;
-use berth_model::guest_cluster::{GuestNode, POOL_LABEL};
+use berth_model::guest_cluster::{GuestNode, NodeStage, NodeTemplate, POOL_LABEL};
 use berth_model::{Millis, Name};
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::Call;
 use super::client::{Client, items, segment, text};
 use super::kubeadm::{CONTROL_PLANE_ROLE, control_plane_taint, is_control_plane_reserved, taint};
+use super::{Call, rights};
 use crate::environment::now;
 
-pub(super) const NODES: &str = "/api/v1/nodes";
+const NODES: &str = "/api/v1/nodes";
+pub(super) const SYSTEM_PODS: &str = "/api/v1/namespaces/kube-system/pods";
+const CONTROL_PLANE_PODS: &str = "labelSelector=tier%3Dcontrol-plane&";
 /// An hour, and another in case the clock of the guest is ahead.
 const TOKEN_LIFETIME: Millis = Millis(2 * 3600 * 1000);
 /// The static pods that kubeadm gives a control-plane node.
 const STATIC_PODS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 
 pub(super) async fn survey(api: &mut Client) -> Result<Vec<SurveyedNode>, String> {
-    let (path, query) = ("/api/v1/namespaces/kube-system/pods", "labelSelector=tier%3Dcontrol-plane&");
-    let ready_pods: BTreeSet<_> = api.list(path, query, ready_static_pod).await?.into_iter().collect();
+    let ready_pods: BTreeSet<_> =
+        api.list(SYSTEM_PODS, CONTROL_PLANE_PODS, ready_static_pod).await?.into_iter().collect();
     let surveyed = |node: &Value| {
         let is_ready = is_ready(node);
         // Not cleaned, which could change it: it is only compared.
@@ -48,7 +50,11 @@ pub(super) fn ready_static_pod(pod: &Value) -> Option<(String, &'static str)> {
     (is_static && is_ready(pod)).then_some((node, component))
 }
 
-pub(super) async fn admit(call: &Call<'_>, api: &mut Client, name: &Name) -> Result<(), String> {
+pub(super) async fn admit(call: &Call<'_>, api: &mut Client, node: &GuestNode) -> Result<(), String> {
+    if node.is_control_plane() {
+        rights::bind_kubelet_client(api).await?;
+    }
+    let name = &node.name;
     let token = call.keys.join_token(name);
     let fields = [
         ("description", format!("Lets node {name} join")),
@@ -69,16 +75,20 @@ pub(super) async fn admit(call: &Call<'_>, api: &mut Client, name: &Name) -> Res
     api.apply(&token_path(call, name), &secret).await?.success().map(drop)
 }
 
+/// What every Node of a pool gets.
+pub(crate) fn labels(pool: &Name, template: &NodeTemplate) -> BTreeMap<String, String> {
+    let mut labels = BTreeMap::from([(POOL_LABEL.to_owned(), pool.to_string())]);
+    labels.extend(
+        template.instance_type.as_ref().map(|name| ("node.kubernetes.io/instance-type".into(), name.to_string())),
+    );
+    labels.extend(template.labels.clone());
+    labels
+}
+
 pub(super) async fn welcome(call: &Call<'_>, api: &mut Client, node: &GuestNode) -> Result<(), String> {
-    let mut labels = json!({POOL_LABEL: node.pool.as_str()});
+    let mut labels = labels(&node.pool, &node.template);
     if let Some(zone) = call.infrastructure.zone_of(node.vm) {
-        labels["topology.kubernetes.io/zone"] = json!(zone.as_str());
-    }
-    if let Some(instance_type) = &node.template.instance_type {
-        labels["node.kubernetes.io/instance-type"] = json!(instance_type.as_str());
-    }
-    for (key, value) in &node.template.labels {
-        labels[key] = json!(value);
+        labels.entry("topology.kubernetes.io/zone".into()).or_insert_with(|| zone.to_string());
     }
     // KubeVirt's CSI driver looks for the VM in this namespace.
     let annotations = json!({"cluster.x-k8s.io/cluster-namespace": call.cluster.meta.project.as_str()});
@@ -86,7 +96,28 @@ pub(super) async fn welcome(call: &Call<'_>, api: &mut Client, node: &GuestNode)
     let found = api.patch(&format!("{NODES}/{}", node.name), &patch).await?.ok_or("its Node does not exist")?;
     set_taints(api, &found, &node.template.taints.iter().map(taint).collect::<Vec<_>>(), true).await?;
     api.delete(&token_path(call, &node.name)).await?;
+    if node.is_founder && call.cluster.requests.restore.is_some() {
+        forget_nodes_of_backup(call, api).await?;
+    }
     reserve_control_plane(call, api).await
+}
+
+/// Deletes the Nodes that have gone since the backup. Their static pods go at once, because `kubeadm join` finds etcd by them.
+async fn forget_nodes_of_backup(call: &Call<'_>, api: &mut Client) -> Result<(), String> {
+    let exists = |name: &str| {
+        call.cluster.nodes.iter().any(|node| node.name.as_str() == name && node.stage < NodeStage::Deleting)
+    };
+    let gone = |name: &Value| name.as_str().filter(|name| !exists(name)).map(segment);
+    let query = format!("labelSelector={}&", segment(POOL_LABEL));
+    for name in api.list(NODES, &query, |node| gone(&node["metadata"]["name"])).await? {
+        api.delete(&format!("{NODES}/{name}")).await?;
+    }
+    let of_gone_node =
+        |pod: &Value| gone(&pod["spec"]["nodeName"]).and_then(|_| pod["metadata"]["name"].as_str().map(segment));
+    for name in api.list(SYSTEM_PODS, CONTROL_PLANE_PODS, of_gone_node).await? {
+        api.delete(&format!("{SYSTEM_PODS}/{name}?gracePeriodSeconds=0")).await?;
+    }
+    Ok(())
 }
 
 pub(super) async fn drain(call: &Call<'_>, api: &mut Client, name: &Name) -> Result<(), String> {
@@ -96,9 +127,16 @@ pub(super) async fn drain(call: &Call<'_>, api: &mut Client, name: &Name) -> Res
         return Ok(());
     };
     let is_alive = is_ready(&node);
+    let mut staying_claims = 0;
     let must_leave = |pod: &Value| {
         let (metadata, is_ending) = (&pod["metadata"], !pod["metadata"]["deletionTimestamp"].is_null());
-        let stays = items(&metadata["ownerReferences"]).iter().any(|owner| owner["kind"] == "DaemonSet")
+        let is_of_daemon = items(&metadata["ownerReferences"]).iter().any(|owner| owner["kind"] == "DaemonSet");
+        if is_of_daemon {
+            let is_claim =
+                |volume: &&Value| !volume["persistentVolumeClaim"].is_null() || !volume["ephemeral"].is_null();
+            staying_claims += items(&pod["spec"]["volumes"]).iter().filter(is_claim).count();
+        }
+        let stays = is_of_daemon
             || !metadata["annotations"]["kubernetes.io/config.mirror"].is_null()
             || matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
             // Only its kubelet could confirm the end.
@@ -122,6 +160,10 @@ pub(super) async fn drain(call: &Call<'_>, api: &mut Client, name: &Name) -> Res
     }
     match (refusal, pods.as_slice()) {
         (Some(refusal), _) => Err(refusal),
+        // Its successor could not attach them for minutes, and their file systems would not be unmounted.
+        (None, []) if is_alive && items(&node["status"]["volumesAttached"]).len() > staying_claims => {
+            Err("the volumes of its pods are being detached".into())
+        }
         (None, []) => Ok(()),
         (None, [(title, ..)]) => Err(format!("pod {title} is ending")),
         (None, [(title, ..), others @ ..]) => Err(format!("pod {title} and {} more are ending", others.len())),

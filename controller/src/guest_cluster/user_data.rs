@@ -4,10 +4,12 @@ use std::fmt::Write as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use berth_model::guest_cluster::{API_PORT, GuestCluster, GuestNode, NodeStage};
+use berth_control::guest_cluster::BootFacts;
+use berth_model::guest_cluster::{API_PORT, GuestCluster, GuestNode, KubeadmSettings, NodeStage, parse_version};
 use ipnet::Ipv4Net;
 use serde_json::json;
 
+use super::backups::RESTORE_PORT;
 use super::keys::Keys;
 use super::kubeadm;
 
@@ -15,6 +17,9 @@ const DIRECTORY: &str = "/etc/berth/node";
 
 /// How long after its creation the first node may found the cluster. A day allows for slow boots and wrong time zones.
 const FOUNDING_SECONDS: u64 = 24 * 60 * 60;
+
+/// Earlier versions leave a promoted member a learner in the part of their data that etcd 3.6 believes.
+const ETCD_WITH_TRUE_VOTERS: [u32; 3] = [3, 5, 20];
 
 const SERVICE: &str = "[Unit]
 Description=Makes this machine a node of its Kubernetes cluster
@@ -36,7 +41,12 @@ WantedBy=multi-user.target
 const CHECK_IMAGE: &str = "PATH=$PATH:/usr/local/bin:/opt/bin; for program in kubeadm kubelet containerd; do \
     command -v $program >/dev/null || { echo berth-node: failed: the image has no $program >/dev/ttyS0; break; }; done";
 
-pub(super) fn render(cluster: &GuestCluster, keys: &Keys, node: &GuestNode, mtu: u16) -> Result<String, String> {
+pub(super) fn render(
+    cluster: &GuestCluster,
+    keys: &Keys,
+    node: &GuestNode,
+    facts: &BootFacts,
+) -> Result<String, String> {
     let check = json!(["sh", "-c", CHECK_IMAGE]);
     let start = json!(["systemctl", "enable", "--now", "--no-block", "berth-node.service"]);
     // cloud-init runs `bootcmd` long before `runcmd`. The image `tiny` knows only the latter.
@@ -48,8 +58,12 @@ pub(super) fn render(cluster: &GuestCluster, keys: &Keys, node: &GuestNode, mtu:
         let _ = writeln!(text, "ssh_authorized_keys: [{}]", keys.join(", "));
     }
     text += "write_files:\n";
-    for (path, content) in files(cluster, keys, node, mtu)? {
-        let mode = if path.starts_with(DIRECTORY) { "0600" } else { "0644" };
+    for (path, content) in files(cluster, keys, node, facts)? {
+        let mode = if path.starts_with(DIRECTORY) || path.starts_with(KubeadmSettings::FILES_DIRECTORY) {
+            "0600"
+        } else {
+            "0644"
+        };
         let file = json!({"path": path, "permissions": mode, "encoding": "b64", "content": STANDARD.encode(content)});
         let _ = writeln!(text, "  - {file}");
     }
@@ -57,28 +71,44 @@ pub(super) fn render(cluster: &GuestCluster, keys: &Keys, node: &GuestNode, mtu:
 }
 
 /// The files that cloud-init writes on a node, each as path and content.
-fn files(cluster: &GuestCluster, keys: &Keys, node: &GuestNode, mtu: u16) -> Result<Vec<(String, String)>, String> {
+fn files(
+    cluster: &GuestCluster,
+    keys: &Keys,
+    node: &GuestNode,
+    facts: &BootFacts,
+) -> Result<Vec<(String, String)>, String> {
     let token = keys.join_token(&node.name);
     let mut own = vec![
         ("node.sh".to_owned(), include_str!("node.sh").to_owned()),
-        ("settings".to_owned(), settings(cluster, node, &token.id)),
+        ("settings".to_owned(), settings(cluster, node, &token.id, facts)),
         ("join.yaml".to_owned(), kubeadm::join(cluster, node, &token, &keys.pin()?)),
     ];
     if node.is_control_plane() {
         own.push(("init.yaml.start".to_owned(), kubeadm::init(cluster, node, &token)));
         own.extend(keys.shared_files()?.into_iter().map(|(path, content)| (format!("pki/{path}"), content)));
     }
+    for component in KubeadmSettings::COMPONENTS
+        .into_iter()
+        .filter(|name| node.is_control_plane() || *name == KubeadmSettings::KUBELET)
+    {
+        let lines: Vec<_> =
+            cluster.spec.kubeadm.flags_of(component).map(|(name, value)| format!("--{name}={value}")).collect();
+        own.extend((!lines.is_empty()).then(|| (format!("flags/{component}"), lines.join("\n"))));
+    }
     let patches = kubeadm::patches(cluster, node).into_iter();
     own.extend(patches.map(|(name, patch)| (format!("patches/{name}"), patch.to_string())));
 
     let mut files: Vec<_> = own.into_iter().map(|(name, content)| (format!("{DIRECTORY}/{name}"), content)).collect();
     files.push(("/etc/systemd/system/berth-node.service".to_owned(), SERVICE.to_owned()));
-    files.extend(node.pod_prefix.map(|prefix| ("/etc/cni/net.d/10-berth.conflist".to_owned(), cni(prefix, mtu))));
+    files.extend(facts.files.iter().filter(|_| node.is_control_plane()).map(|(name, text)| {
+        (format!("{}/{name}", KubeadmSettings::FILES_DIRECTORY), String::from_utf8_lossy(&text.0).into_owned())
+    }));
+    files.extend(node.pod_prefix.map(|prefix| ("/etc/cni/net.d/10-berth.conflist".to_owned(), cni(prefix, facts.mtu))));
     Ok(files)
 }
 
-/// Variables for `node.sh`. All are numbers, addresses or fixed words, so none needs quotes.
-fn settings(cluster: &GuestCluster, node: &GuestNode, token_id: &str) -> String {
+/// Variables for `node.sh`. All are numbers, addresses, DNS labels or fixed words, so none needs quotes.
+fn settings(cluster: &GuestCluster, node: &GuestNode, token_id: &str, facts: &BootFacts) -> String {
     let role = match (node.is_founder, node.is_control_plane()) {
         (true, _) => "founder",
         (false, true) => "control-plane",
@@ -87,21 +117,27 @@ fn settings(cluster: &GuestCluster, node: &GuestNode, token_id: &str) -> String 
     let found_until = node.created_at.as_millis() / 1000 + FOUNDING_SECONDS;
     let networking = &cluster.spec.networking;
     let running = cluster.nodes.iter().filter(|other| other.is_control_plane() && other.stage == NodeStage::Joined);
-    let oldest = running.filter_map(|other| parse_version(&other.version)).min();
-    format!(
-        "ROLE={role}\nFOUND_UNTIL={found_until}\nAPI_ADDRESS={}\nAPI_PORT={API_PORT}\nTOKEN_ID={token_id}\nPOD_SUBNET={}\nPOD_PREFIX={}\nCLUSTER_MINOR={}\nIS_SLOW={}\n",
-        networking.api_address,
-        networking.pod_subnet,
-        node.pod_prefix.map(|prefix| prefix.to_string()).unwrap_or_default(),
-        oldest.map(|[_, minor, _]| minor.to_string()).unwrap_or_default(),
-        cluster.spec.is_slow,
-    )
-}
-
-/// The numbers of a version such as `v1.34.3` or `v1.34.3+custom`.
-pub(super) fn parse_version(version: &str) -> Option<[u32; 3]> {
-    let mut numbers = version.strip_prefix('v')?.split(['.', '-', '+']).map(|number| number.parse().ok());
-    Some([numbers.next()??, numbers.next()??, numbers.next()??])
+    let restore = cluster.requests.restore.as_ref();
+    let oldest =
+        running.filter_map(|other| parse_version(&other.version)).min().or_else(|| parse_version(&restore?.version));
+    let backup = restore.filter(|_| node.is_founder);
+    let variables = [
+        ("ROLE", role.to_owned()),
+        ("FOUND_UNTIL", found_until.to_string()),
+        ("API_ADDRESS", networking.api_address.to_string()),
+        ("API_PORT", API_PORT.to_string()),
+        ("NODE_NAME", node.name.to_string()),
+        ("TOKEN_ID", token_id.to_owned()),
+        ("POD_SUBNET", networking.pod_subnet.to_string()),
+        ("POD_PREFIX", node.pod_prefix.map(|prefix| prefix.to_string()).unwrap_or_default()),
+        ("CLUSTER_MINOR", oldest.map(|[_, minor, _]| minor.to_string()).unwrap_or_default()),
+        ("HAS_FALSE_LEARNERS", facts.oldest_etcd.is_some_and(|version| version < ETCD_WITH_TRUE_VOTERS).to_string()),
+        ("IS_SLOW", cluster.spec.is_slow.to_string()),
+        ("BACKUP_PORT", RESTORE_PORT.to_string()),
+        ("BACKUP_BYTES", backup.map(|backup| backup.size.0.to_string()).unwrap_or_default()),
+        ("BACKUP_SHA256", backup.map(|backup| backup.sha256.clone()).unwrap_or_default()),
+    ];
+    variables.map(|(name, value)| format!("{name}={value}\n")).concat()
 }
 
 /// Pods send everything to their node, and the node to the gateway, where Berth routes the prefixes of the other nodes.

@@ -29,6 +29,13 @@ impl Collector for GuestClusterCollector {
                 ready.push((labels, count as u64));
             }
         }
+        let saved = view.guest_clusters.values().map(|cluster| {
+            let labels = [("namespace", cluster.meta.project.as_str()), ("name", cluster.meta.name.as_str())];
+            let last = cluster.observed.backups.last.as_ref();
+            (labels, ConstGauge::new(last.map_or(0, |last| last.saved_at.as_millis() / 1000)))
+        });
+        let help = "Time of the newest backup of a guest cluster's etcd; 0 without any";
+        encode_gauges(&mut encoder, "berth_guest_cluster_backup_timestamp_seconds", help, saved)?;
         for (name, help, values) in [
             ("berth_guest_cluster_phase", "1 for the phase that a guest cluster is in", in_phase),
             ("berth_guest_cluster_requested_nodes", "Nodes that a pool of a guest cluster should have", requested),

@@ -140,6 +140,15 @@ pub fn permitted_evacuations(vm: &Vm) -> &'static [Evacuation] {
     }
 }
 
+/// Like [`permitted_evacuations`], after what a drain has done so far. See [`Cluster::end_of_wait_for_owners`].
+pub fn next_evacuations(vm: &Vm, entry: &DrainedVm) -> &'static [Evacuation] {
+    if entry.evacuation == Some(Evacuation::TellOwner) {
+        &[Evacuation::LiveMigration]
+    } else {
+        permitted_evacuations(vm)
+    }
+}
+
 /// Whether the leader has nothing more to do for a drain.
 pub fn is_settled(drain: &Drain) -> bool {
     drain.state != DrainState::Running && drain.remaining.iter().all(|entry| entry.evacuation.is_none())
@@ -175,6 +184,11 @@ impl Cluster {
     /// The last drain of a host.
     pub fn drain_of(&self, host: HostUid) -> Option<&Arc<Drain>> {
         self.drains.get(&host)
+    }
+
+    /// When a drain begins to migrate the VMs whose owners it has told; none: never.
+    pub fn end_of_wait_for_owners(&self, drain: &Drain) -> Option<Timestamp> {
+        Some(drain.meta.created_at.plus(self.mobility_spec().migrate_external_after?))
     }
 
     /// Whether a drain waits for the owner of this VM to stop, delete or move it.

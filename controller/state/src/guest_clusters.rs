@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_model::access::Right;
-use berth_model::guest_cluster::{GuestCluster, GuestClusterSpec, GuestNode, ObservedGuestCluster};
+use berth_model::guest_cluster::{GuestCluster, GuestClusterSpec, GuestNode, GuestRequest, ObservedGuestCluster};
 use berth_model::kube::KubeObject;
 use berth_model::{Name, Uid};
 
 use crate::cluster::iter_by_name;
 use crate::{Body, Change, Cluster, ObjectVersions, Precondition};
 
-/// All need cluster version 3.
+/// All need cluster version 3, and `Request` needs 4.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GuestClusterCommand {
     /// The last step of a transaction that creates its network, load balancer and policy, and the secrets of its add-ons.
@@ -49,6 +49,13 @@ pub enum GuestClusterCommand {
         name: Name,
         expect: Precondition,
     },
+    Request {
+        project: Name,
+        name: Name,
+        uid: Uid,
+        request: GuestRequest,
+        expect: Precondition,
+    },
 }
 
 impl From<GuestClusterCommand> for Body {
@@ -81,6 +88,10 @@ impl GuestClusterCommand {
             Self::Delete { .. } => "DeleteGuestCluster",
             Self::Note { .. } => "NoteGuestCluster",
             Self::Remove { .. } => "RemoveGuestCluster",
+            Self::Request { request: GuestRequest::AddHolder { .. }, .. } => "AddKubeconfigHolder",
+            Self::Request { request: GuestRequest::Revoke { .. }, .. } => "RevokeGuestCredentials",
+            Self::Request { request: GuestRequest::BackUp, .. } => "BackUpGuestCluster",
+            Self::Request { request: GuestRequest::Restore(_), .. } => "RestoreGuestCluster",
         }
     }
 
@@ -88,7 +99,10 @@ impl GuestClusterCommand {
     pub(crate) fn required_rights(&self) -> Option<Vec<(Right, Option<Name>)>> {
         let (project, rights) = match self {
             Self::Create { project, .. } => (project, [&RIGHTS_TO_CHANGE[..], &[Right::NetworkCreate]].concat()),
-            Self::Update { project, .. } => (project, RIGHTS_TO_CHANGE.to_vec()),
+            Self::Request { project, request: GuestRequest::AddHolder { .. }, .. } => {
+                (project, vec![Right::SecretReveal])
+            }
+            Self::Update { project, .. } | Self::Request { project, .. } => (project, RIGHTS_TO_CHANGE.to_vec()),
             Self::Delete { project, .. } => (project, RIGHTS_TO_DELETE.to_vec()),
             Self::Note { .. } | Self::Remove { .. } => return None,
         };

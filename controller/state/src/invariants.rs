@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_model::network::{AddressAssignment, Network, NicAddress};
+use berth_model::storage::VolumeRole;
 use berth_model::vm::{Resources, Vm};
 use berth_model::{HostUid, VmUid, VolumeUid};
 
@@ -298,7 +299,10 @@ fn check_volumes(cluster: &Cluster, broken: &mut Vec<String>) {
                 if cluster.is_shared_pool(volume.storage.pool_name()) {
                     volume.host.is_none()
                 } else {
-                    host.is_none() || volume.host == host
+                    let is_arriving = cluster.job_of_volume(volume.uid()).is_some_and(|job| job.host == host);
+                    host.is_none()
+                        || volume.host == host
+                        || is_arriving && volume.storage.role == VolumeRole::UnusedCopy
                 }
             });
             if !is_reachable {

@@ -194,12 +194,14 @@ impl Cluster {
         // For each pool that the host needs: the size of the disks that would be new there.
         let mut needs: BTreeMap<&Name, Bytes> = BTreeMap::new();
         for volume in self.stored_volumes_of(vm) {
-            if let Some(obstacle) = self.obstacle_of_volume(volume, vm.uid(), host) {
+            let is_replaced = self.is_abandoned(volume) && self.runs_tasks(host);
+            let comes_along = vm.assignment.is_none() && (is_replaced || self.can_follow_vm(volume, host));
+            if !comes_along && let Some(obstacle) = self.obstacle_of_volume(volume, vm.uid(), host) {
                 return Some(obstacle);
             }
             let pool = volume.storage.pool_name();
             let sum = needs.entry(pool).or_default();
-            if volume.host.is_none() && !self.is_shared_pool(pool) {
+            if comes_along || volume.host.is_none() && !self.is_shared_pool(pool) {
                 *sum = sum.saturating_add(volume.spec.size);
             }
         }

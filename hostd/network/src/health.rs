@@ -107,11 +107,14 @@ fn due_checks(networks: &Networks, host: &Name) -> Vec<Vec<(Endpoint, HealthChec
     let mut all = Vec::new();
     for directory in networks.values().filter_map(|guests| guests.directory.as_ref()) {
         let mut checks = Vec::new();
-        for (announcement, balancer) in
-            directory.rules.balancers().filter(|(announcement, _)| announcement.host == *host)
-        {
-            let Some(check) = &balancer.health_check else { continue };
-            let endpoints = directory.endpoints(announcement, balancer).into_iter();
+        for (announcement, balancer) in directory.rules.balancers() {
+            let is_own = announcement.host == *host;
+            let Some(check) = balancer.health_check.as_ref().filter(|_| is_own || balancer.preserves_clients) else {
+                continue;
+            };
+            // One that preserves clients follows its endpoints, and must know them from its first connection on.
+            let is_due = |endpoint: &IpAddr| is_own || directory.is_on(*endpoint, host);
+            let endpoints = directory.endpoints(announcement, balancer).into_iter().filter(is_due);
             checks.extend(endpoints.map(|endpoint| ((announcement.uid, endpoint), check.clone())));
         }
         all.extend((!checks.is_empty()).then_some(checks));

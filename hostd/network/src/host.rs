@@ -41,6 +41,8 @@ pub(crate) struct Shared {
     /// The networks and guests that the service answers.
     guest_networks: watch::Sender<Networks>,
     refusals: watch::Sender<BTreeSet<NeededAddress>>,
+    /// Where relays lead, each as `address:port`.
+    pub(crate) controller_addresses: watch::Sender<Vec<String>>,
 }
 
 #[derive(Debug, Default)]
@@ -110,7 +112,9 @@ impl HostNet {
             expects_directories: options.expects_directories,
             ..State::default()
         });
-        let shared = Arc::new(Shared { options, state, guest_networks, refusals: watch::Sender::default() });
+        let (refusals, controller_addresses) =
+            (watch::Sender::default(), watch::Sender::new(options.controllers.clone()));
+        let shared = Arc::new(Shared { options, state, guest_networks, refusals, controller_addresses });
         Ok((Self { shared }, networks))
     }
 
@@ -209,6 +213,7 @@ impl HostNet {
     /// From now on, refuses networks and outside addresses that would cut this host off from the controllers at these
     /// `address:port`. Returns the addresses that the host needs, sorted. It may wait for a DNS server.
     pub fn keep_way_to(&self, controllers: &[String]) -> Result<Vec<NeededAddress>, Error> {
+        self.shared.controller_addresses.send_replace(controllers.to_vec());
         let existing = self.lock_state().controllers.clone();
         let look_up = |address: &String| match address.to_socket_addrs() {
             Ok(found) => found.map(|found| found.ip()).collect(),

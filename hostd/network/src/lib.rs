@@ -38,6 +38,7 @@ mod overlay;
 mod plan;
 mod probe;
 mod program;
+mod relay;
 mod router;
 mod rules;
 mod service;

@@ -147,13 +147,23 @@ impl Overlay {
 
     /// The endpoints that get new connections. If none passes its check, the check is more likely wrong than all of them,
     /// or has not run yet.
+    ///
+    /// One that preserves clients takes those of other hosts only if they work and none of its own host does. The leader then
+    /// moves it.
     pub(crate) fn usable_endpoints(&self, announcement: &Announcement, balancer: &Balancer) -> Vec<IpAddr> {
-        let mut endpoints = self.directory.endpoints(announcement, balancer);
-        let healthy = self.healthy.get(&announcement.uid).filter(|_| balancer.health_check.is_some());
-        if let Some(healthy) = healthy.filter(|healthy| endpoints.iter().any(|endpoint| healthy.contains(endpoint))) {
-            endpoints.retain(|endpoint| healthy.contains(endpoint));
+        let all = self.directory.endpoints(announcement, balancer);
+        let passed = self.healthy.get(&announcement.uid).filter(|_| balancer.health_check.is_some());
+        let is_healthy = |endpoint: &IpAddr| passed.is_some_and(|passed| passed.contains(endpoint));
+        let is_near =
+            |endpoint: &IpAddr| !balancer.preserves_clients || self.directory.is_on(*endpoint, &announcement.host);
+        let healthy: Vec<_> = all.iter().copied().filter(is_healthy).collect();
+        if healthy.iter().any(is_near) {
+            healthy.into_iter().filter(is_near).collect()
+        } else if healthy.is_empty() {
+            all.into_iter().filter(is_near).collect()
+        } else {
+            healthy
         }
-        endpoints
     }
 
     /// The two addresses of a member, and the shared ones that it may use.

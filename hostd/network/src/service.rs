@@ -13,6 +13,7 @@ use berth_hostsys::tap::frame_socket;
 use berth_model::NetworkUid;
 use berth_model::network::{HostNic, MacAddress};
 use berth_telemetry::tasks;
+use futures::FutureExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, watch};
@@ -34,6 +35,7 @@ use crate::names::{bridge_name, gateway_mac};
 use crate::options::Options;
 use crate::overlay::Directories;
 use crate::plan::GATEWAY_LINK_LOCAL;
+use crate::relay::Relay;
 use crate::upstream::{self, UpstreamServers};
 use crate::{dhcp, dhcp6, health, router};
 
@@ -61,6 +63,7 @@ pub struct Service {
     networks: watch::Receiver<Networks>,
     filter_guard: FilterGuard,
     findings: watch::Sender<Findings>,
+    controllers: watch::Receiver<Vec<String>>,
 }
 
 /// Reads the existing devices and changes nothing. `directories` are those that the host had before.
@@ -70,7 +73,8 @@ pub struct Service {
 pub fn open(options: Options, directories: Directories) -> Result<(HostNet, Service), Error> {
     let (net, networks) = HostNet::open(options.clone(), directories)?;
     let filter_guard = FilterGuard(Arc::downgrade(&net.shared));
-    Ok((net, Service { options: Arc::new(options), networks, filter_guard, findings: watch::Sender::default() }))
+    let (findings, controllers) = (watch::Sender::default(), net.shared.controller_addresses.subscribe());
+    Ok((net, Service { options: Arc::new(options), networks, filter_guard, findings, controllers }))
 }
 
 impl Service {
@@ -118,7 +122,12 @@ impl Service {
     }
 
     fn new_responder(&self, uid: NetworkUid) -> NetworkResponder {
-        NetworkResponder { uid, options: Arc::clone(&self.options), networks: self.networks.clone() }
+        NetworkResponder {
+            uid,
+            options: Arc::clone(&self.options),
+            networks: self.networks.clone(),
+            controllers: self.controllers.clone(),
+        }
     }
 }
 
@@ -136,6 +145,7 @@ struct NetworkResponder {
     uid: NetworkUid,
     options: Arc<Options>,
     networks: watch::Receiver<Networks>,
+    controllers: watch::Receiver<Vec<String>>,
 }
 
 impl NetworkResponder {
@@ -173,7 +183,9 @@ impl NetworkResponder {
             (open_dns_udp_socket(v4, &name).await?, open_dns_udp_socket(v6, &name).await?);
         let (connections_v4, connections_v6) = (open_dns_tcp_listener(v4, &name)?, open_dns_tcp_listener(v6, &name)?);
         let waiting = Arc::new(Semaphore::new(MAX_PENDING_QUERIES));
+        let relay = Relay { gateway: spec.gateway_v4(), bridge: name, controllers: self.controllers.clone() };
         tokio::try_join!(
+            relay.follow(self.uid, self.networks.clone()).map(Ok),
             self.answer_frames(frames),
             self.answer_udp_queries(datagrams_v4, Arc::clone(&waiting)),
             self.answer_udp_queries(datagrams_v6, waiting),
@@ -338,13 +350,17 @@ async fn open_dns_udp_socket(gateway: IpAddr, bridge: &str) -> io::Result<UdpSoc
     Ok(socket)
 }
 
-/// A TCP listener on the gateway's address that only guests can reach.
 fn open_dns_tcp_listener(gateway: IpAddr, bridge: &str) -> io::Result<TcpListener> {
-    let socket = if gateway.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    open_tcp_listener((gateway, DNS_PORT).into(), bridge).map_err(|error| dns_bind_error(gateway, &error))
+}
+
+/// A TCP listener on the gateway's address that only guests can reach.
+pub(crate) fn open_tcp_listener(address: SocketAddr, bridge: &str) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.bind_device(Some(bridge.as_bytes()))?;
     // Allows a restarted daemon to listen although old connections are still in the kernel's tables.
     socket.set_reuseaddr(true)?;
-    socket.bind((gateway, DNS_PORT).into()).map_err(|error| dns_bind_error(gateway, &error))?;
+    socket.bind(address)?;
     socket.listen(u32::try_from(MAX_DNS_CONNECTIONS).expect("the limit is small"))
 }
 

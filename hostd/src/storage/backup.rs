@@ -99,6 +99,7 @@ impl Tasks {
             BackupAction::Read { disks, with_seed } => answer.found = repository.read(disks, *with_seed)?,
             BackupAction::Describe(description) => repository.write_description(description)?,
             BackupAction::SaveState(part) => repository.save_state(part)?,
+            BackupAction::Etcd(cluster, action) => answer.files = repository.run_etcd_action(*cluster, action)?,
         }
         Ok(answer)
     }

@@ -14,6 +14,7 @@ mod damage;
 mod device;
 mod directory;
 mod encryption;
+mod etcd;
 mod manifest;
 mod marker;
 mod nbd;

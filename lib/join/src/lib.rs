@@ -68,7 +68,7 @@ impl JoinIdentity<'_> {
         let role = match self.role {
             Role::Controller => v1::IdentityRole::Controller,
             Role::Host => v1::IdentityRole::Host,
-            Role::Operator | Role::Scraper => v1::IdentityRole::Operator,
+            Role::Operator | Role::Scraper | Role::Autoscaler => v1::IdentityRole::Operator,
         };
         v1::IdentityRef { role: role.into(), name: self.name.to_owned() }
     }

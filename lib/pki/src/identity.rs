@@ -47,10 +47,12 @@ pub enum Role {
     Operator,
     /// A monitoring system that reads metrics.
     Scraper,
+    /// Kubernetes' autoscaler in a guest cluster.
+    Autoscaler,
 }
 
 impl Role {
-    pub const ALL: [Self; 4] = [Self::Controller, Self::Host, Self::Operator, Self::Scraper];
+    pub const ALL: [Self; 5] = [Self::Controller, Self::Host, Self::Operator, Self::Scraper, Self::Autoscaler];
 
     /// The role as it is written in the URI.
     pub fn as_str(self) -> &'static str {
@@ -59,6 +61,7 @@ impl Role {
             Self::Host => "host",
             Self::Operator => "operator",
             Self::Scraper => "scraper",
+            Self::Autoscaler => "autoscaler",
         }
     }
 
@@ -66,7 +69,7 @@ impl Role {
     pub fn is_server(self) -> bool {
         match self {
             Self::Controller | Self::Host => true,
-            Self::Operator | Self::Scraper => false,
+            Self::Operator | Self::Scraper | Self::Autoscaler => false,
         }
     }
 }

@@ -46,7 +46,13 @@ impl StoredForm<Self> for Name {
         self
     }
     fn required_version(model: &Self) -> u32 {
-        if model.has_dots() { 3 } else { FIRST_CLUSTER_VERSION }
+        if model.is_long() {
+            4
+        } else if model.has_dots() {
+            3
+        } else {
+            FIRST_CLUSTER_VERSION
+        }
     }
 }
 

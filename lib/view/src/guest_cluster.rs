@@ -35,6 +35,31 @@ pub struct GuestClusterStatusView {
     pub steps: Vec<StepView>,
     /// Its nodes; a list of clusters leaves them out.
     pub nodes: Vec<NodeView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_backup: Option<EtcdBackupView>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub backup_requested: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub backup_problem: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kubeconfig_holders: Vec<String>,
+}
+
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct EtcdBackupView {
+    #[serde(serialize_with = "serialize_time")]
+    pub saved_at: Timestamp,
+    pub pool: String,
+    pub size_bytes: u64,
+    pub version: String,
+    pub before_upgrade: bool,
+}
+
+impl From<v1::EtcdBackup> for EtcdBackupView {
+    fn from(v1::EtcdBackup { saved_at_ms, pool, size_bytes, version, before_upgrade }: v1::EtcdBackup) -> Self {
+        Self { saved_at: Timestamp::from_millis(saved_at_ms), pool, size_bytes, version, before_upgrade }
+    }
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -90,10 +115,34 @@ impl From<v1::GuestCluster> for GuestClusterView {
 
 impl From<v1::GuestClusterStatus> for GuestClusterStatusView {
     fn from(wire: v1::GuestClusterStatus) -> Self {
-        let v1::GuestClusterStatus { phase, message, endpoint, version, steps, nodes, ready_nodes } = wire;
+        let v1::GuestClusterStatus {
+            phase,
+            message,
+            endpoint,
+            version,
+            steps,
+            nodes,
+            ready_nodes,
+            last_backup,
+            backup_requested,
+            backup_problem,
+            kubeconfig_holders,
+        } = wire;
         let step = |v1::GuestClusterStep { name, done, message }| StepView { name, done, message };
         let (steps, nodes) = (steps.into_iter().map(step).collect(), nodes.into_iter().map(Into::into).collect());
-        Self { phase: enum_name::<v1::GuestClusterPhase>(phase), message, endpoint, version, ready_nodes, steps, nodes }
+        Self {
+            phase: enum_name::<v1::GuestClusterPhase>(phase),
+            message,
+            endpoint,
+            version,
+            ready_nodes,
+            steps,
+            nodes,
+            last_backup: last_backup.map(Into::into),
+            backup_requested,
+            backup_problem,
+            kubeconfig_holders,
+        }
     }
 }
 

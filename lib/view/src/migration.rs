@@ -231,11 +231,20 @@ pub struct MigrationSettingsView {
     pub rebalance: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub busy_cpu_percent: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub migrate_external_after_ms: Option<u64>,
 }
 
 impl From<v1::ClusterMobilitySpec> for MigrationSettingsView {
     fn from(wire: v1::ClusterMobilitySpec) -> Self {
-        let v1::ClusterMobilitySpec { max_per_cluster, max_per_host, defaults, rebalance, busy_cpu_percent } = wire;
+        let v1::ClusterMobilitySpec {
+            max_per_cluster,
+            max_per_host,
+            defaults,
+            rebalance,
+            busy_cpu_percent,
+            migrate_external_after_ms,
+        } = wire;
         Self {
             api_version: API_VERSION,
             kind: "MigrationSettings",
@@ -244,6 +253,7 @@ impl From<v1::ClusterMobilitySpec> for MigrationSettingsView {
             defaults: defaults.unwrap_or_default().into(),
             rebalance: enum_name::<v1::RebalanceMode>(rebalance).to_lowercase(),
             busy_cpu_percent,
+            migrate_external_after_ms,
         }
     }
 }

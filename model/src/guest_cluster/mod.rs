@@ -1,14 +1,20 @@
 //! Guest clusters: Kubernetes clusters in VMs, each as one object that the leader makes true (decision 21).
 
+mod backup;
+mod kubeadm;
 mod node;
+mod request;
 mod spec;
 mod status;
 
 use std::collections::BTreeMap;
 
+pub use backup::{EtcdBackup, EtcdBackupSpec, ObservedBackups};
+pub use kubeadm::{KubeadmSettings, digest_of};
 pub use node::{GuestNode, NodeStage, ObservedGuestCluster};
+pub use request::{GuestRequest, GuestRequests};
 pub use spec::{AddonFile, Addons, GuestClusterSpec, GuestNetworking, NodePool, NodeTaint, NodeTemplate};
-pub use spec::{NodeTaintEffect, PodNetwork};
+pub use spec::{NodeRange, NodeTaintEffect, PodNetwork};
 pub use status::{GuestClusterPhase, GuestClusterStatus, GuestStep, NodeStatus};
 
 use crate::kube::{KubeKind, KubeObject};
@@ -35,9 +41,19 @@ pub struct GuestCluster {
     /// In the order of their creation.
     pub nodes: Vec<GuestNode>,
     pub observed: ObservedGuestCluster,
+    pub requests: GuestRequests,
 }
 
 impl GuestCluster {
+    pub fn new(meta: Meta, spec: GuestClusterSpec) -> Self {
+        let (observed, requests) = (ObservedGuestCluster::default(), GuestRequests::default());
+        Self { meta, spec, nodes: Vec::new(), observed, requests }
+    }
+
+    pub const fn are_holders_bound(&self) -> bool {
+        self.observed.bound_holders == self.requests.holders_generation
+    }
+
     /// The name of a node has those of its cluster and pool, and five more characters.
     pub const MAX_NAME_LENGTH: usize = 32;
     /// What its [account](Self::account) can create.
@@ -77,7 +93,7 @@ impl GuestCluster {
     }
 
     pub fn secret_names(&self) -> impl Iterator<Item = Name> {
-        let files = self.spec.addons.files.iter().map(|file| file.secret.clone());
+        let files = self.spec.files().map(|file| file.secret.clone());
         [self.keys_name(), self.token_name()].into_iter().chain(files)
     }
 
@@ -109,4 +125,10 @@ impl GuestCluster {
     pub fn node_of_vm(&self, vm: VmUid) -> Option<&GuestNode> {
         self.nodes.iter().find(|node| node.vm == vm)
     }
+}
+
+/// The numbers of a version such as `v1.34.3` or `v1.34.3+custom`.
+pub fn parse_version(version: &str) -> Option<[u32; 3]> {
+    let mut numbers = version.strip_prefix('v')?.split(['.', '-', '+']).map(|number| number.parse().ok());
+    Some([numbers.next()??, numbers.next()??, numbers.next()??])
 }

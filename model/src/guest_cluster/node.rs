@@ -4,7 +4,7 @@ use std::fmt;
 
 use ipnet::Ipv4Net;
 
-use super::{NodePool, NodeTemplate};
+use super::{NodePool, NodeTemplate, ObservedBackups};
 use crate::{Generation, Name, Timestamp, VmUid};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,6 +37,8 @@ pub struct GuestNode {
     pub has_failed: bool,
     /// The end of its console while it hangs; otherwise empty.
     pub console: String,
+    /// [`KubeadmSettings::digest`](super::KubeadmSettings::digest) when it was made.
+    pub settings: u64,
 }
 
 impl GuestNode {
@@ -88,11 +90,14 @@ pub struct ObservedGuestCluster {
     pub has_been_ready: bool,
     /// Why the API server does not answer.
     pub api_problem: String,
-    /// The image of the control plane and the addresses of the controllers with which the current add-ons were applied.
+    /// The image of the control plane, and the way to Berth and its credentials, with which the current add-ons were applied.
     pub addons_applied_with: String,
     pub addons_wait_for: String,
     /// Why the next node cannot be created or removed.
     pub obstacle: String,
     /// Whether no node is to be added, replaced or removed.
     pub is_settled: bool,
+    pub backups: ObservedBackups,
+    /// The generation of the holders of kubeconfigs that the guest cluster knows.
+    pub bound_holders: u32,
 }

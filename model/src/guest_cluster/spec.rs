@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 
+use super::{EtcdBackupSpec, KubeadmSettings};
 use crate::placement::Rules;
 use crate::vm::Performance;
 use crate::{Bytes, Millis, Name};
@@ -29,6 +30,8 @@ pub struct GuestClusterSpec {
     pub replace_after: Millis,
     /// A node whose pods have not left after this time is deleted with them.
     pub drain_timeout: Millis,
+    pub kubeadm: KubeadmSettings,
+    pub etcd_backups: Option<EtcdBackupSpec>,
 }
 
 impl GuestClusterSpec {
@@ -46,6 +49,20 @@ impl GuestClusterSpec {
         self.pools().find(|pool| pool.name == *name)
     }
 
+    /// Those of its add-ons and of its control plane.
+    pub fn files(&self) -> impl Iterator<Item = &AddonFile> {
+        self.addons.files.iter().chain(&self.kubeadm.files)
+    }
+
+    pub fn has_autoscaler(&self) -> bool {
+        self.workers.iter().any(|pool| pool.range.is_some())
+    }
+
+    /// Whether something in the guest cluster calls the controllers.
+    pub fn calls_berth(&self) -> bool {
+        self.addons.needs_account() || self.has_autoscaler()
+    }
+
     pub fn node_count(&self) -> u32 {
         self.pools().fold(0, |sum, pool| sum.saturating_add(pool.count))
     }
@@ -57,6 +74,20 @@ pub struct NodePool {
     pub name: Name,
     pub count: u32,
     pub template: NodeTemplate,
+    /// Within this, Kubernetes' autoscaler sets `count`.
+    pub range: Option<NodeRange>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NodeRange {
+    pub min: u32,
+    pub max: u32,
+}
+
+impl NodeRange {
+    pub const fn contains(self, count: u32) -> bool {
+        self.min <= count && count <= self.max
+    }
 }
 
 impl NodePool {
@@ -179,7 +210,7 @@ pub struct Addons {
 }
 
 impl Addons {
-    pub const COMPONENTS: [&str; 8] = [
+    pub const COMPONENTS: [&str; 9] = [
         "cloud-controller",
         "csi-driver",
         "csi-provisioner",
@@ -188,6 +219,7 @@ impl Addons {
         "csi-snapshotter",
         "csi-registrar",
         "node-exporter",
+        "autoscaler",
     ];
     pub const MAX_FILES: usize = 32;
     /// Of all files together, which must fit into one entry of the log.
@@ -199,7 +231,7 @@ impl Addons {
     }
 }
 
-/// Manifests of a user. They may contain passwords, so their text is in a secret.
+/// A file of a user. It may contain passwords, so its text is in a secret.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AddonFile {
     pub name: Name,

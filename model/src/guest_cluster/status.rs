@@ -50,7 +50,8 @@ pub struct GuestClusterStatus {
     pub endpoint: String,
     /// The version of Kubernetes on its oldest control-plane node; empty before that has joined.
     pub version: String,
-    /// `network`, `control plane`, `workers` and `add-ons`; while it is deleted, `nodes` and `volumes and services`.
+    /// `network`, `control plane`, `workers` and `add-ons`, and `kubeconfigs` and `backups` if they wait; while it is deleted,
+    /// `nodes` and `volumes and services`.
     pub steps: Vec<GuestStep>,
     /// The control plane first, then by pool and age.
     pub nodes: Vec<NodeStatus>,

@@ -109,6 +109,12 @@ impl Inventory {
         versions.any(|version| !version.starts_with("0.2."))
     }
 
+    /// Whether its daemon has release 0.4 or a later one.
+    pub fn has_release_0_4(&self) -> bool {
+        let mut versions = self.versions.iter().filter_map(|version| version.strip_prefix(Self::DAEMON_PREFIX));
+        versions.any(|version| !version.starts_with("0.2.") && !version.starts_with("0.3."))
+    }
+
     pub fn device(&self, address: PciAddress) -> Option<&PciDevice> {
         self.devices.binary_search_by_key(&address, |device| device.address).ok().map(|at| &self.devices[at])
     }

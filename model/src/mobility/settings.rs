@@ -131,6 +131,8 @@ pub struct ClusterMobilitySpec {
     pub rebalance: RebalanceMode,
     /// VMs are proposed to leave a host whose measured CPU use stays above this percentage; none: load is ignored.
     pub busy_cpu_percent: Option<u32>,
+    /// A VM with the eviction strategy `External` is migrated once its drain has lasted so long; none: never.
+    pub migrate_external_after: Option<Millis>,
 }
 
 /// The settings of migrations and of failover in the replicated state. It exists only after an operator has changed a setting.

@@ -63,6 +63,8 @@ pub struct NetworkRules {
     pub policies: Vec<CompiledPolicy>,
     pub shared_addresses: Vec<SharedAddress>,
     pub announcements: Vec<Announcement>,
+    /// Whether its gateway passes connections at [`NetworkRules::RELAY_PORT`] on to the controllers.
+    pub has_relay: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -169,6 +171,9 @@ pub enum Verdict<'a> {
 }
 
 impl NetworkRules {
+    /// Follows the ports of the tunnels.
+    pub const RELAY_PORT: u16 = 14791;
+
     /// Decides as the packet filter does. `port` is the destination's; none for ICMP.
     pub fn verdict(
         &self,
@@ -210,8 +215,13 @@ impl NetworkRules {
 impl Directory {
     /// Without hosts, members and rules.
     pub const fn new(network: HostNetwork) -> Self {
-        let rules =
-            NetworkRules { network, policies: Vec::new(), shared_addresses: Vec::new(), announcements: Vec::new() };
+        let rules = NetworkRules {
+            network,
+            policies: Vec::new(),
+            shared_addresses: Vec::new(),
+            announcements: Vec::new(),
+            has_relay: false,
+        };
         Self { rules, hosts: BTreeMap::new(), members: BTreeMap::new() }
     }
 
@@ -263,12 +273,12 @@ impl Directory {
         let selected = self.members.iter().filter(|(_, member)| is_selected(member));
         let selected = selected.map(|(v4, _)| self.rules.network.spec.address_like(*v4, announcement.address));
         let mut endpoints: Vec<IpAddr> = selected.chain(balancer.fixed_endpoints.iter().copied()).collect();
-        if balancer.preserves_clients {
-            endpoints
-                .retain(|endpoint| self.member_at(*endpoint).is_some_and(|member| member.host == announcement.host));
-        }
         endpoints.sort();
         endpoints.dedup();
         endpoints
+    }
+
+    pub fn is_on(&self, address: IpAddr, host: &Name) -> bool {
+        self.member_at(address).is_some_and(|member| member.host == *host)
     }
 }

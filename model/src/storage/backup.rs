@@ -132,6 +132,35 @@ pub enum BackupAction {
     },
     Describe(BackupDescription),
     SaveState(StatePart),
+    /// About the backups of etcd of the guest cluster with this UID.
+    Etcd(Uid, EtcdAction),
+}
+
+/// A backup of etcd is its parts and its description, which is written last. Only controllers read their contents.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum EtcdAction {
+    /// Returns the descriptions of all complete backups.
+    List,
+    /// Without `part`, it is the description.
+    Write {
+        saved_at: Timestamp,
+        part: Option<u32>,
+        data: UserData,
+    },
+    Read {
+        saved_at: Timestamp,
+        part: u32,
+    },
+    /// Removes what is older than `before` and not `kept`, also if it is incomplete.
+    Prune {
+        before: Timestamp,
+        kept: Vec<Timestamp>,
+    },
+}
+
+impl EtcdAction {
+    /// Size of all parts but the last: half of what a host takes in one request. It is a part of the stored format.
+    pub const PART_BYTES: usize = 2 << 20;
 }
 
 /// A part of the file of `berth cluster backup`. Parts are sent in their order.
@@ -155,6 +184,8 @@ pub struct BackupAnswer {
     pub next: Option<Uid>,
     /// Without disks that no longer exist.
     pub found: Vec<FoundBackup>,
+    /// What an [`EtcdAction`] has read.
+    pub files: Vec<UserData>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

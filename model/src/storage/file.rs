@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BackupId, Pool, PoolRef};
 use crate::image::Sha256Digest;
-use crate::{Bytes, HostUid, Name, Uid, VolumeUid};
+use crate::{Bytes, HostUid, Name, Uid, VmUid, VolumeUid};
 
 /// The data of a volume, a snapshot or a backup: a file, a logical volume, a LUN or a manifest.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -105,6 +105,21 @@ pub struct VolumeStorage {
     pub is_retained: bool,
     /// Of a boot disk: the host to which its VM was moved, until the VM is placed there.
     pub next_host: Option<HostUid>,
+    pub role: VolumeRole,
+}
+
+/// What the data of a volume in a local pool means for VMs. Below cluster version 4, all volumes are plain.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum VolumeRole {
+    /// Its VM runs on its host, or waits for it.
+    #[default]
+    Plain,
+    /// A copy that no placed VM has had. It is moved to the host that its first VM gets.
+    UnusedCopy,
+    /// A boot disk that needed no record when it was created. Its VM gets a new one if its host is confirmed dead.
+    OrdinaryBootDisk,
+    /// What this VM had before it got a new boot disk. It is deleted with the VM.
+    FormerBootDisk(VmUid),
 }
 
 impl VolumeStorage {

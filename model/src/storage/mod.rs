@@ -18,10 +18,10 @@ mod task;
 
 pub use backup::{
     BackupAccess, BackupAction, BackupAnswer, BackupCall, BackupDescription, BackupFacts, BackupId, BackupOptions,
-    FoundBackup, PoolAccess, PoolBackups, StatePart,
+    EtcdAction, FoundBackup, PoolAccess, PoolBackups, StatePart,
 };
 pub use checksum::{Algorithm, Checksum, ChecksumError};
-pub use file::{CopyMethod, DiskFile, DiskLocation, Provenance, VmStorage, VolumeStorage};
+pub use file::{CopyMethod, DiskFile, DiskLocation, Provenance, VmStorage, VolumeRole, VolumeStorage};
 pub use import::{ImageImport, ImageSource, ImportedImage, SecretRef};
 pub use job::{CopiedDisk, DiskCopy, Job, JobAction, JobResult, SnapshotConsistency};
 pub use pool::{

@@ -74,6 +74,8 @@ pub struct Vm {
     pub observed: Option<Observed>,
     /// If its guest may have started without protection: the revision from which on orders for keepers list it. Otherwise 0.
     pub protected_since: Revision,
+    /// How its run ended, if it stays down after it has left that host. Until it is started or stopped; from cluster version 4.
+    pub evicted_run: Option<StopReason>,
 }
 
 impl Vm {
@@ -97,12 +99,31 @@ impl Vm {
             unplaced: None,
             observed: None,
             protected_since: Revision::default(),
+            evicted_run: None,
         }
     }
 
     /// Run strategy that applies now.
     pub const fn effective_run_strategy(&self) -> RunStrategy {
         self.power.effective_run_strategy(self.spec.run)
+    }
+
+    /// How the present run ends if the VM is evicted now. None if there is none, or if another one follows.
+    pub fn end_by_eviction(&self) -> Option<StopReason> {
+        let observed = self.observed.as_ref();
+        let is_last = match self.spec.run {
+            RunStrategy::Once => true,
+            RunStrategy::Manual => observed.is_some_and(|observed| observed.restart_count >= self.restart_count),
+            RunStrategy::Always | RunStrategy::RerunOnFailure | RunStrategy::Halted => false,
+        };
+        match observed.map(|observed| observed.state) {
+            _ if self.power.off => self.evicted_run,
+            _ if !is_last => None,
+            Some(DomainState::Stopped(StopReason::NeverStarted)) if self.spec.run == RunStrategy::Manual => None,
+            Some(DomainState::Stopped(StopReason::Asked)) => None,
+            Some(DomainState::Stopped(StopReason::GuestShutdown)) => Some(StopReason::GuestShutdown),
+            _ => Some(StopReason::Unknown),
+        }
     }
 
     /// Ends the placement without a report of its host. The run strategy decides whether the VM runs again on another

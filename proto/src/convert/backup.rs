@@ -2,15 +2,16 @@
 
 use berth_model::session::UserData;
 use berth_model::storage::{
-    BackupAccess, BackupAction, BackupAnswer, BackupCall, BackupDescription, BackupId, FoundBackup, PoolAccess,
-    Retention, StatePart,
+    BackupAccess, BackupAction, BackupAnswer, BackupCall, BackupDescription, BackupId, EtcdAction, FoundBackup,
+    PoolAccess, Retention, StatePart,
 };
-use berth_model::{Bytes, Timestamp};
+use berth_model::{Bytes, Timestamp, Uid};
 
 use super::host_storage::{parse_optional, to_text};
 use super::{ConvertError, convert_each, convert_optional, convert_required, each_to_wire, parse_field};
 use crate::v1;
 use crate::v1::host_backup_call::Action;
+use crate::v1::host_etcd_call::Action as WireEtcdAction;
 
 impl From<Retention> for v1::BackupRetention {
     fn from(Retention { last, daily, weekly, monthly }: Retention) -> Self {
@@ -93,6 +94,7 @@ impl From<&BackupCall> for v1::HostBackupCall {
                 Action::Read(v1::HostBackupRead { disks: each_to_wire(disks), with_seed: *with_seed })
             }
             BackupAction::Describe(description) => Action::Describe(description.into()),
+            BackupAction::Etcd(cluster, action) => Action::Etcd(etcd_call_to_wire(*cluster, action)),
             BackupAction::SaveState(StatePart { series, saved_at, index, data, retention }) => {
                 Action::SaveState(v1::HostStatePart {
                     series: series.clone(),
@@ -118,6 +120,7 @@ impl TryFrom<v1::HostBackupCall> for BackupCall {
                 BackupAction::Read { disks: convert_each(disks, "disks")?, with_seed }
             }
             Action::Describe(description) => BackupAction::Describe(description.try_into()?),
+            Action::Etcd(call) => etcd_call_from_wire(call)?,
             Action::SaveState(v1::HostStatePart { series, saved_at_ms, index, data, retention }) => {
                 BackupAction::SaveState(StatePart {
                     series,
@@ -135,6 +138,35 @@ impl TryFrom<v1::HostBackupCall> for BackupCall {
             action,
         })
     }
+}
+
+fn etcd_call_to_wire(cluster: Uid, action: &EtcdAction) -> v1::HostEtcdCall {
+    let (saved_at_ms, part, action) = match action {
+        EtcdAction::List => (0, None, WireEtcdAction::List(v1::HostNoDetails {})),
+        EtcdAction::Write { saved_at, part, data } => {
+            (saved_at.as_millis(), *part, WireEtcdAction::Write(data.0.clone()))
+        }
+        EtcdAction::Read { saved_at, part } => (saved_at.as_millis(), None, WireEtcdAction::Read(*part)),
+        EtcdAction::Prune { before, kept } => {
+            let times_ms = kept.iter().map(|time| time.as_millis()).collect();
+            (before.as_millis(), None, WireEtcdAction::Prune(v1::HostTimes { times_ms }))
+        }
+    };
+    v1::HostEtcdCall { cluster: cluster.to_string(), saved_at_ms, part, action: Some(action) }
+}
+
+fn etcd_call_from_wire(call: v1::HostEtcdCall) -> Result<BackupAction, ConvertError> {
+    let v1::HostEtcdCall { cluster, saved_at_ms, part, action } = call;
+    let saved_at = Timestamp::from_millis(saved_at_ms);
+    let action = match action.ok_or_else(|| ConvertError::missing("etcd.action"))? {
+        WireEtcdAction::List(_) => EtcdAction::List,
+        WireEtcdAction::Write(data) => EtcdAction::Write { saved_at, part, data: UserData(data) },
+        WireEtcdAction::Read(part) => EtcdAction::Read { saved_at, part },
+        WireEtcdAction::Prune(v1::HostTimes { times_ms }) => {
+            EtcdAction::Prune { before: saved_at, kept: times_ms.into_iter().map(Timestamp::from_millis).collect() }
+        }
+    };
+    Ok(BackupAction::Etcd(parse_field(&cluster, "etcd.cluster")?, action))
 }
 
 impl From<&FoundBackup> for v1::HostFoundBackup {
@@ -165,23 +197,31 @@ impl TryFrom<v1::HostFoundBackup> for FoundBackup {
 }
 
 impl From<&BackupAnswer> for v1::HostBackupAnswer {
-    fn from(BackupAnswer { listed, next, found }: &BackupAnswer) -> Self {
+    fn from(BackupAnswer { listed, next, found, files }: &BackupAnswer) -> Self {
         let listed = listed
             .iter()
             .map(|(id, is_described)| v1::HostListedBackup { id: Some(id.into()), is_described: *is_described });
-        Self { listed: listed.collect(), next: to_text(*next), found: each_to_wire(found) }
+        Self {
+            listed: listed.collect(),
+            next: to_text(*next),
+            found: each_to_wire(found),
+            files: files.iter().map(|file| file.0.clone()).collect(),
+        }
     }
 }
 
 impl TryFrom<v1::HostBackupAnswer> for BackupAnswer {
     type Error = ConvertError;
 
-    fn try_from(v1::HostBackupAnswer { listed, next, found }: v1::HostBackupAnswer) -> Result<Self, ConvertError> {
+    fn try_from(
+        v1::HostBackupAnswer { listed, next, found, files }: v1::HostBackupAnswer,
+    ) -> Result<Self, ConvertError> {
         let listed = listed.into_iter().map(|disk| Ok((convert_required(disk.id, "listed.id")?, disk.is_described)));
         Ok(Self {
             listed: listed.collect::<Result<_, ConvertError>>()?,
             next: parse_optional(next, "next")?,
             found: convert_each(found, "found")?,
+            files: files.into_iter().map(UserData).collect(),
         })
     }
 }

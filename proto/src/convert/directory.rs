@@ -96,12 +96,13 @@ impl TryFrom<v1::DirectoryChange> for DirectoryChange {
 }
 
 impl From<&NetworkRules> for v1::NetworkRules {
-    fn from(NetworkRules { network, policies, shared_addresses, announcements }: &NetworkRules) -> Self {
+    fn from(NetworkRules { network, policies, shared_addresses, announcements, has_relay }: &NetworkRules) -> Self {
         Self {
             network: Some(network.into()),
             policies: each_to_wire(policies),
             shared_addresses: each_to_wire(shared_addresses),
             announcements: each_to_wire(announcements),
+            has_relay: *has_relay,
         }
     }
 }
@@ -110,12 +111,13 @@ impl TryFrom<v1::NetworkRules> for NetworkRules {
     type Error = ConvertError;
 
     fn try_from(wire: v1::NetworkRules) -> Result<Self, ConvertError> {
-        let v1::NetworkRules { network, policies, shared_addresses, announcements } = wire;
+        let v1::NetworkRules { network, policies, shared_addresses, announcements, has_relay } = wire;
         Ok(Self {
             network: convert_required(network, "network")?,
             policies: convert_each(policies, "policies")?,
             shared_addresses: convert_each(shared_addresses, "shared_addresses")?,
             announcements: convert_each(announcements, "announcements")?,
+            has_relay,
         })
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use berth_model::guest_cluster::{
-    Addons, GuestCluster, GuestClusterPhase, GuestClusterSpec, GuestClusterStatus, GuestNetworking, GuestStep,
-    NodePool, NodeStage, NodeStatus, NodeTemplate,
+    Addons, EtcdBackup, EtcdBackupSpec, GuestCluster, GuestClusterPhase, GuestClusterSpec, GuestClusterStatus,
+    GuestNetworking, GuestStep, KubeadmSettings, NodePool, NodeRange, NodeStage, NodeStatus, NodeTemplate,
 };
 
 use super::{each_to_text, each_to_wire, text_or_empty};
@@ -12,8 +12,40 @@ use crate::v1;
 
 /// An earlier version from the history has no status.
 pub fn guest_cluster_to_wire(cluster: &GuestCluster, status: Option<GuestClusterStatus>) -> v1::GuestCluster {
-    let GuestCluster { meta, spec, nodes: _, observed: _ } = cluster;
-    v1::GuestCluster { meta: Some(meta.into()), spec: Some(spec.into()), status: status.map(Into::into) }
+    let GuestCluster { meta, spec, nodes: _, observed, requests } = cluster;
+    let status = status.map(|status| v1::GuestClusterStatus {
+        last_backup: observed.backups.last.as_ref().map(Into::into),
+        backup_requested: observed.backups.answered != requests.backups,
+        backup_problem: observed.backups.problem.clone(),
+        kubeconfig_holders: requests.holders.keys().cloned().collect(),
+        ..status.into()
+    });
+    v1::GuestCluster { meta: Some(meta.into()), spec: Some(spec.into()), status }
+}
+
+impl From<&EtcdBackup> for v1::EtcdBackup {
+    fn from(EtcdBackup { pool, saved_at, size, sha256: _, version, is_before_upgrade }: &EtcdBackup) -> Self {
+        Self {
+            saved_at_ms: saved_at.as_millis(),
+            pool: pool.to_string(),
+            size_bytes: size.0,
+            version: version.clone(),
+            before_upgrade: *is_before_upgrade,
+        }
+    }
+}
+
+impl From<&EtcdBackupSpec> for v1::EtcdBackupSpec {
+    fn from(EtcdBackupSpec { pool, every, retention }: &EtcdBackupSpec) -> Self {
+        Self { pool: pool.to_string(), every_ms: Some(every.0), retention: Some((*retention).into()) }
+    }
+}
+
+impl From<&KubeadmSettings> for v1::KubeadmSettings {
+    fn from(KubeadmSettings { api_names, flags, files }: &KubeadmSettings) -> Self {
+        let files = files.iter().map(|file| v1::ControlPlaneFile { name: file.name.to_string(), text: Vec::new() });
+        Self { api_names: api_names.clone(), flags: flags.clone(), files: files.collect() }
+    }
 }
 
 impl From<&GuestClusterSpec> for v1::GuestClusterSpec {
@@ -28,6 +60,8 @@ impl From<&GuestClusterSpec> for v1::GuestClusterSpec {
             is_slow,
             replace_after,
             drain_timeout,
+            kubeadm,
+            etcd_backups,
         } = spec;
         // The add-on `cni` tells the pod network.
         let GuestNetworking { node_subnet, pod_subnet, service_subnet, pod_network: _, dns_servers, api_address } =
@@ -52,12 +86,14 @@ impl From<&GuestClusterSpec> for v1::GuestClusterSpec {
             slow: Some(*is_slow),
             replace_after_ms: Some(replace_after.0),
             drain_timeout_ms: Some(drain_timeout.0),
+            kubeadm: (*kubeadm != KubeadmSettings::default()).then(|| kubeadm.into()),
+            etcd_backups: etcd_backups.as_ref().map(Into::into),
         }
     }
 }
 
 impl From<&NodePool> for v1::NodePool {
-    fn from(NodePool { name, count, template }: &NodePool) -> Self {
+    fn from(NodePool { name, count, template, range }: &NodePool) -> Self {
         let NodeTemplate { instance_type, cpus, memory, performance, disk_size, storage_class, rules, labels, taints } =
             template;
         Self {
@@ -72,6 +108,7 @@ impl From<&NodePool> for v1::NodePool {
             rules: Some(rules.into()),
             labels: labels.clone(),
             taints: each_to_text(taints),
+            range: range.map(|NodeRange { min, max }| v1::NodeRange { min, max }),
         }
     }
 }
@@ -94,7 +131,7 @@ impl From<GuestClusterStatus> for v1::GuestClusterStatus {
         let step =
             |GuestStep { name, is_done, message }| v1::GuestClusterStep { name: name.into(), done: is_done, message };
         let (steps, nodes) = (steps.into_iter().map(step).collect(), nodes.into_iter().map(Into::into).collect());
-        Self { phase: phase.into(), message, endpoint, version, steps, nodes, ready_nodes }
+        Self { phase: phase.into(), message, endpoint, version, steps, nodes, ready_nodes, ..Self::default() }
     }
 }
 

@@ -115,7 +115,7 @@ fn convert_or_default<W: Default, M: TryFrom<W, Error = ConvertError>>(
 
 impl From<ClusterMobilitySpec> for v1::ClusterMobilitySpec {
     fn from(spec: ClusterMobilitySpec) -> Self {
-        let ClusterMobilitySpec { limits, defaults, rebalance, busy_cpu_percent } = spec;
+        let ClusterMobilitySpec { limits, defaults, rebalance, busy_cpu_percent, migrate_external_after } = spec;
         let MigrationLimits { per_cluster, per_host } = limits;
         Self {
             max_per_cluster: per_cluster,
@@ -123,6 +123,7 @@ impl From<ClusterMobilitySpec> for v1::ClusterMobilitySpec {
             defaults: Some((&defaults).into()),
             rebalance: v1::RebalanceMode::from(rebalance).into(),
             busy_cpu_percent,
+            migrate_external_after_ms: migrate_external_after.map(|wait| wait.0),
         }
     }
 }
@@ -131,7 +132,14 @@ impl TryFrom<v1::ClusterMobilitySpec> for ClusterMobilitySpec {
     type Error = ConvertError;
 
     fn try_from(wire: v1::ClusterMobilitySpec) -> Result<Self, ConvertError> {
-        let v1::ClusterMobilitySpec { max_per_cluster, max_per_host, defaults, rebalance, busy_cpu_percent } = wire;
+        let v1::ClusterMobilitySpec {
+            max_per_cluster,
+            max_per_host,
+            defaults,
+            rebalance,
+            busy_cpu_percent,
+            migrate_external_after_ms,
+        } = wire;
         Ok(Self {
             limits: MigrationLimits { per_cluster: max_per_cluster, per_host: max_per_host },
             defaults: convert_or_default(defaults, "defaults")?,
@@ -140,6 +148,7 @@ impl TryFrom<v1::ClusterMobilitySpec> for ClusterMobilitySpec {
                 number => enums::rebalance_mode(number, "rebalance")?,
             },
             busy_cpu_percent,
+            migrate_external_after: migrate_external_after_ms.filter(|wait| *wait > 0).map(berth_model::Millis),
         })
     }
 }

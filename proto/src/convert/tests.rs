@@ -278,6 +278,7 @@ fn host_use_sums_assignments_of_that_host() {
         plug_count: 0,
         detaching: vec![],
         protected_since: Revision(0),
+        evicted_run: None,
         assignment: Some(Assignment {
             host: HostUid(uid(host)),
             epoch: Epoch(5),

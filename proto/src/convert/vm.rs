@@ -24,6 +24,7 @@ pub fn partial_vm_to_wire(vm: &Vm) -> v1::Vm {
         unplaced,
         observed,
         protected_since: _,
+        evicted_run: _,
     } = vm;
     v1::Vm {
         meta: Some(meta.into()),

@@ -96,7 +96,7 @@ impl TryFrom<v1::Disk> for Disk {
         Ok(Self {
             serial: (!serial.is_empty()).then_some(serial),
             volume: parse_field(&volume, "volume")?,
-            name: parse_field(&name, "name")?,
+            name: berth_model::Name::subdomain(&name).map_err(|problem| ConvertError::new("name", problem))?,
             bus: enums::exact_disk_bus(bus, "bus")?,
             read_only,
             spec: convert_required(spec, "spec")?,

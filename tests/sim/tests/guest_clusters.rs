@@ -1,7 +1,8 @@
 //! Guest clusters against a model of kubeadm and etcd. `./x soak sim` has every fault at every step, and other seeds.
 
+use berth_control::admit::Target;
 use berth_model::Millis;
-use berth_model::guest_cluster::{GuestClusterPhase, GuestClusterStatus, NodeStage};
+use berth_model::guest_cluster::{GuestClusterPhase, GuestClusterStatus, NodeRange, NodeStage};
 use berth_model::testing::{host_uid, name};
 use berth_sim::guest_cluster::{Fault, NEW_IMAGE, NodeScript, Simulation, Work, run, run_each_step, run_random};
 use berth_state::testing::drain::start_drain;
@@ -46,6 +47,88 @@ fn replacement_survives_a_fault_at_each_step() {
 #[test]
 fn upgrade_survives_a_fault_at_each_step() {
     assert!(expect(run_each_step(1, Work::Upgrade, false)) > 25);
+}
+
+#[test]
+fn restore_survives_a_fault_at_each_step() {
+    assert!(expect(run_each_step(1, Work::Restore, false)) > 10);
+}
+
+#[test]
+fn upgrade_waits_for_its_backup() {
+    let mut simulation = Simulation::new(1);
+    expect(simulation.create_with(1, 1, Simulation::with_backups));
+    expect(simulation.run_until_ready());
+    let before = names(&simulation);
+    simulation.set_pool_full(true);
+    expect(simulation.upgrade(NEW_IMAGE));
+    expect(simulation.run_for(600));
+    assert_eq!(expect(simulation.status()).message, "backups: the last one has failed: the pool is full");
+    assert_eq!(names(&simulation), before);
+    simulation.set_pool_full(false);
+    expect(simulation.run_until_ready());
+    assert!(expect(simulation.last_backup()).is_before_upgrade && simulation.backup_count() == 2);
+    expect(simulation.run_for(2 * 3600));
+    assert_eq!(simulation.backup_count(), 4);
+}
+
+#[test]
+fn revoked_kubeconfig_stays_revoked_after_a_restore() {
+    let (mut simulation, prod) = (Simulation::new(1), Target::named("", "prod"));
+    expect(simulation.create_with(1, 0, Simulation::with_backups));
+    expect(simulation.ask(async |control, caller| control.add_kubeconfig_holder(caller, &prod).await));
+    expect(simulation.run_until_ready());
+    expect(simulation.check_guest());
+    expect(simulation.ask(async |control, caller| control.revoke_guest_credentials(caller, &prod, None, false).await));
+    expect(simulation.run_until_ready());
+    expect(simulation.restore_etcd(&expect(simulation.last_backup())));
+    expect(simulation.run_until_ready());
+    expect(simulation.check_guest());
+}
+
+#[test]
+fn addons_always_have_a_valid_token_while_it_rotates() {
+    let (mut simulation, prod) = (ready(1, 0), Target::named("", "prod"));
+    let first = simulation.addon_token();
+    simulation.advance_wall_clock(Millis::seconds(31 * 86_400));
+    for _ in 0..40 {
+        expect(simulation.run_for(2));
+        assert!(simulation.accepts_token(&simulation.addon_token()));
+    }
+    assert!(!simulation.accepts_token(&first));
+    let second = simulation.addon_token();
+    expect(
+        simulation.ask(async |control, caller| control.revoke_guest_credentials(caller, &prod, Some(&[]), true).await),
+    );
+    assert!(!simulation.accepts_token(&second));
+    expect(simulation.run_until_ready());
+    assert!(simulation.accepts_token(&simulation.addon_token()));
+}
+
+#[test]
+fn autoscaler_removes_the_node_that_it_names() {
+    let (mut simulation, prod) = (Simulation::new(1), Target::named("", "prod"));
+    expect(simulation.create_with(1, 0, |request| request.workers[0].range = Some(NodeRange { min: 1, max: 3 })));
+    expect(simulation.run_until_ready());
+    let resize = |simulation: &mut Simulation, change| {
+        simulation.ask(async |control, _| control.resize_scaling_pool(&prod, "workers", change).await)
+    };
+    assert!(resize(&mut simulation, 3).unwrap_err().contains("from 1 to 3 nodes"));
+    expect(resize(&mut simulation, 2));
+    expect(simulation.run_until_ready());
+    assert!(resize(&mut simulation, -1).unwrap_err().contains("more than 2 nodes already"));
+    let mut nodes = names(&simulation);
+    let unneeded = [nodes.remove(2)];
+    for _ in 0..2 {
+        expect(simulation.ask(async |control, _| control.remove_scaling_nodes(&prod, "workers", &unneeded).await));
+    }
+    expect(simulation.run_until_ready());
+    assert_eq!(names(&simulation), nodes);
+    let remove = |simulation: &mut Simulation, nodes: &[String]| {
+        simulation.ask(async |control, _| control.remove_scaling_nodes(&prod, "workers", nodes).await).unwrap_err()
+    };
+    assert!(remove(&mut simulation, &nodes[..1]).contains("the pool has no node"));
+    assert!(remove(&mut simulation, &nodes[1..]).contains("from 1 to 3 nodes"));
 }
 
 #[test]

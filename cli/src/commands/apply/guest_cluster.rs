@@ -32,7 +32,8 @@ pub(super) async fn apply(
             *text = taint.to_string();
         }
     }
-    let mut has_texts = false;
+    let mut has_texts =
+        spec.kubeadm.iter().flat_map(|kubeadm| kubeadm.files.iter().flatten()).any(|file| file.text.is_some());
     for addon in spec.addons.iter_mut().flatten() {
         let Some(text) = &mut addon.manifests else { continue };
         *text = checked_manifests(&format!("add-on {}", addon.name), text)?;

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use berth_model::guest_cluster::NodePool;
 use berth_proto::v1;
 use berth_view::GuestClusterView;
-use berth_view::spec::{GuestClusterSpec, NodePoolSpec};
+use berth_view::spec::{EtcdBackupSpec, GuestClusterSpec, KubeadmSpec, NodePoolSpec};
 
 use super::{check_command, files, from_answer, get, service_client, until_ready, write_kubeconfig};
 use crate::args::common::{FollowArgs, ObjectArgs};
-use crate::args::kube::{AddonArgs, AddonChangeArgs, Create, NetworkingArgs, Update};
+use crate::args::kube::{AddonArgs, AddonChangeArgs, Create, EtcdBackupArgs, KubeadmArgs, NetworkingArgs, Update};
 use crate::commands::Session;
 use crate::commands::labels::split_changes;
 use crate::commands::request::{command_in, object_write, plain_write, send};
@@ -18,7 +18,8 @@ use crate::duration::to_millis;
 use crate::failure::Failure;
 
 pub(super) async fn create(session: &mut Session<'_>, create: Create) -> Result<(), Failure> {
-    let Create { name, image, kubeconfig, labels, request_id, waiting, nodes, networking, addons } = create;
+    let Create { name, image, kubeconfig, labels, request_id, waiting, nodes, networking, addons, kubeadm, backups } =
+        create;
     let NetworkingArgs { node_subnet, pod_subnet, service_subnet, dns_servers, address_pool, api_address } = networking;
     let AddonArgs { files: addon_files, no_cloud_controller, storage_classes, node_exporter, images } = addons;
     let spec = GuestClusterSpec {
@@ -40,6 +41,8 @@ pub(super) async fn create(session: &mut Session<'_>, create: Create) -> Result<
         slow: nodes.slow.then_some(true),
         replace_after_seconds: None,
         drain_timeout_seconds: None,
+        kubeadm: changed_kubeadm(KubeadmSpec::default(), kubeadm, [&[], &[]])?,
+        etcd_backups: changed_backups(None, backups)?,
     };
     let [replace_after_ms, drain_timeout_ms] =
         [nodes.replace_after, nodes.drain_timeout].map(|span| span.map(to_millis));
@@ -114,7 +117,22 @@ pub(super) async fn upgrade(
 }
 
 pub(super) async fn update(session: &mut Session<'_>, update: Update) -> Result<(), Failure> {
-    let Update { object, pools, remove_pool, ssh_keys, replace_after, drain_timeout, labels, waiting, addons } = update;
+    let Update {
+        object,
+        pools,
+        remove_pool,
+        ssh_keys,
+        replace_after,
+        drain_timeout,
+        labels,
+        waiting,
+        addons,
+        kubeadm,
+        remove_api_name,
+        remove_control_plane_file,
+        backups,
+        no_backups,
+    } = update;
     let AddonChangeArgs {
         files: addon_files,
         remove_addon,
@@ -152,6 +170,16 @@ pub(super) async fn update(session: &mut Session<'_>, update: Update) -> Result<
         images: Some(changed_map(current.images.clone().unwrap_or_default(), image_changes)),
         addons: Some(changed_list("add-on", addons, new_addons, &remove_addon, |addon| &addon.name)?),
         ssh_keys: (!ssh_keys.is_empty()).then_some(ssh_keys),
+        kubeadm: changed_kubeadm(
+            current.kubeadm.clone().unwrap_or_default(),
+            kubeadm,
+            [&remove_api_name, &remove_control_plane_file],
+        )?,
+        etcd_backups: if no_backups {
+            Some(EtcdBackupSpec::default())
+        } else {
+            changed_backups(current.etcd_backups.as_ref(), backups)?
+        },
         ..GuestClusterSpec::default()
     };
     let mut spec = v1::GuestClusterSpec::from(spec.or(current));
@@ -164,8 +192,61 @@ pub(super) async fn update(session: &mut Session<'_>, update: Update) -> Result<
     let project = session.global.project.clone();
     let (write, kind) = object_write(&object, check_command(&project, &object.name));
     let request = v1::PutGuestClusterRequest { write, project, name: object.name, labels, spec: Some(spec) };
-    let cluster = from_answer(send!(session, &kind, service_client, update_guest_cluster, request)?)?;
-    finish(session, cluster, ["updating", "updated"], waiting).await
+    let answer = send!(session, &kind, service_client, update_guest_cluster, request)?;
+    session.print_warnings(&answer.warnings);
+    finish(session, from_answer(answer)?, ["updating", "updated"], waiting).await
+}
+
+/// None if no option concerns them.
+fn changed_kubeadm(
+    current: KubeadmSpec,
+    args: KubeadmArgs,
+    removed: [&[String]; 2],
+) -> Result<Option<KubeadmSpec>, Failure> {
+    let (KubeadmArgs { api_names, flags, control_plane_files }, [removed_names, removed_files]) = (args, removed);
+    if flags.is_empty()
+        && [&api_names[..], &control_plane_files, removed_names, removed_files].iter().all(|list| list.is_empty())
+    {
+        return Ok(None);
+    }
+    let (current_flags, (set, removed_flags)) = (current.flags.unwrap_or_default(), split_changes(flags)?);
+    if let Some(key) = removed_flags.iter().find(|key| !current_flags.contains_key(*key)) {
+        return Err(Failure::failed(format!("the guest cluster has no flag {key:?}")).code("BE-2002"));
+    }
+    let new_files = files::read_control_plane_files(&control_plane_files)?;
+    Ok(Some(KubeadmSpec {
+        api_names: Some(changed_list(
+            "API name",
+            current.api_names.unwrap_or_default(),
+            api_names,
+            removed_names,
+            |name| name,
+        )?),
+        flags: Some(changed_map(current_flags, (set, removed_flags))),
+        files: Some(changed_list("file", current.files.unwrap_or_default(), new_files, removed_files, |file| {
+            &file.name
+        })?),
+    }))
+}
+
+/// None if no option concerns them.
+fn changed_backups(current: Option<&EtcdBackupSpec>, args: EtcdBackupArgs) -> Result<Option<EtcdBackupSpec>, Failure> {
+    let EtcdBackupArgs { backup_pool, backup_every, keep_last, keep_daily, keep_weekly, keep_monthly } = args;
+    let every_seconds = backup_every.map(|every| every.as_secs());
+    let spec = EtcdBackupSpec {
+        pool: backup_pool.unwrap_or_default(),
+        every_seconds,
+        keep_last,
+        keep_daily,
+        keep_weekly,
+        keep_monthly,
+    };
+    if !spec.pool.is_empty() || spec == EtcdBackupSpec::default() {
+        return Ok((!spec.pool.is_empty()).then_some(spec));
+    }
+    let current =
+        current.ok_or_else(|| Failure::usage("backups of etcd need a pool").hint("name one with --backup-pool"))?;
+    Ok(Some(EtcdBackupSpec { pool: current.pool.clone(), ..spec }))
 }
 
 /// The API would take a count of 0 for the default, and so remove all nodes but one.
@@ -213,7 +294,7 @@ fn changed_list<T>(
     Ok(list)
 }
 
-async fn finish(
+pub(super) async fn finish(
     session: &mut Session<'_>,
     cluster: GuestClusterView,
     [begun, done]: [&str; 2],

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use berth_model::Name;
 use berth_model::guest_cluster::{AddonFile, Addons};
-use berth_view::spec::AddonSpec;
+use berth_view::spec::{AddonSpec, ControlPlaneFileSpec};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -38,7 +38,7 @@ impl Head {
 pub(super) fn read_addons(AddonFileArgs { cni, addons }: &AddonFileArgs) -> Result<Vec<AddonSpec>, Failure> {
     let cni = cni.iter().map(|path| Ok((AddonFile::CNI.to_owned(), path.clone())));
     let (mut specs, mut size) = (Vec::new(), 0);
-    for named in cni.chain(addons.iter().map(|argument| name_and_path(argument))) {
+    for named in cni.chain(addons.iter().map(|argument| name_and_path("addon", argument))) {
         let (name, path) = named?;
         let (source, text) = read_text(&path)?;
         size += text.len() as u64;
@@ -55,8 +55,21 @@ pub(super) fn read_addons(AddonFileArgs { cni, addons }: &AddonFileArgs) -> Resu
     Ok(specs)
 }
 
+pub(super) fn read_control_plane_files(arguments: &[String]) -> Result<Vec<ControlPlaneFileSpec>, Failure> {
+    let read = |argument: &String| {
+        let (name, path) = name_and_path("control-plane-file", argument)?;
+        let (source, text) = read_text(&path)?;
+        // The cluster would take it for the wish to keep the current text.
+        if text.trim().is_empty() {
+            return Err(Failure::failed(format!("{source} is empty")).code("BE-1080"));
+        }
+        Ok(ControlPlaneFileSpec { name, text: Some(text.replace("\r\n", "\n")) })
+    };
+    arguments.iter().map(read).collect()
+}
+
 /// Splits `NAME=FILE`, or makes a name of that of the file.
-fn name_and_path(argument: &str) -> Result<(String, PathBuf), Failure> {
+fn name_and_path(option: &str, argument: &str) -> Result<(String, PathBuf), Failure> {
     let named =
         argument.split_once('=').filter(|(name, _)| name.parse::<Name>().is_ok() && !Path::new(argument).exists());
     let (name, path) = named.map_or_else(
@@ -68,7 +81,7 @@ fn name_and_path(argument: &str) -> Result<(String, PathBuf), Failure> {
         },
         |(name, path)| (name.to_owned(), path),
     );
-    if name == AddonFile::CNI {
+    if option == "addon" && name == AddonFile::CNI {
         return Err(Failure::usage(format!(
             "--addon {argument}: the name cni is for the plugin that replaces Berth's routing"
         ))
@@ -76,8 +89,8 @@ fn name_and_path(argument: &str) -> Result<(String, PathBuf), Failure> {
     }
     match name.parse::<Name>() {
         Ok(_) => Ok((name, path.into())),
-        Err(reason) => Err(Failure::usage(format!("--addon {argument}: {name:?} cannot be its name: {reason}"))
-            .hint(format!("name it: '--addon NAME={path}'"))),
+        Err(reason) => Err(Failure::usage(format!("--{option} {argument}: {name:?} cannot be its name: {reason}"))
+            .hint(format!("name it: '--{option} NAME={path}'"))),
     }
 }
 

@@ -4,6 +4,7 @@ mod change;
 pub(super) mod files;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 mod wait;
 
 use std::path::Path;
@@ -58,6 +59,10 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
             Box::pin(change::upgrade(&mut session, object, image, waiting)).await?;
         }
         Verb::Update(update) => Box::pin(change::update(&mut session, *update)).await?,
+        Verb::Backup { object, waiting } => Box::pin(upkeep::back_up(&mut session, object, waiting)).await?,
+        Verb::Backups { name, pool } => upkeep::list_backups(&mut session, &name, &pool.unwrap_or_default()).await?,
+        Verb::Restore(restore) => Box::pin(upkeep::restore(&mut session, restore)).await?,
+        Verb::Revoke(revoke) => Box::pin(upkeep::revoke(&mut session, revoke)).await?,
         Verb::Wait { name, wait_timeout } => {
             session.require_fresh_reads();
             let cluster = get(&mut session, &name).await?;

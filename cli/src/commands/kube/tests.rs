@@ -70,6 +70,7 @@ fn cluster(phase: v1::GuestClusterPhase, message: &str) -> v1::GuestCluster {
         steps: vec![step("control plane", true, ""), step("workers", worker.ready, "0 of 1 nodes are ready")],
         ready_nodes: [("control-plane".into(), 1), ("workers".into(), worker.ready.into())].into(),
         nodes: vec![node("prod-control-plane-a1", "control-plane", 2), worker],
+        ..Default::default()
     };
     let meta = v1::Meta { project: "default".into(), name: "prod".into(), uid: "u1".into(), ..Default::default() };
     v1::GuestCluster { meta: Some(meta), spec: Some(spec), status: Some(status) }

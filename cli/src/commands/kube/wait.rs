@@ -33,13 +33,34 @@ pub(in crate::commands) async fn until_ready(
             let message = cluster.status.as_ref().map_or("", |status| &status.message);
             let [upgrade, delete] = [format!("upgrade {name} --image IMAGE"), format!("delete {name}")]
                 .map(|arguments| command_in(&project, &format!("kube {arguments}")));
+            let hint = if message.contains("refuses its flags") {
+                format!(
+                    "correct or remove the flag with '{}'",
+                    command_in(&project, &format!("kube update {name} --flag"))
+                )
+            } else {
+                format!("give it another image with '{upgrade}', or remove it with '{delete}'")
+            };
             let failure = Failure::failed(single_line(format!("guest cluster {name} has failed: {message}")))
                 .code("BE-6097")
-                .hint(format!("give it another image with '{upgrade}', or remove it with '{delete}'"));
+                .hint(hint);
             Err(with_console(failure, &cluster))
         }
         Some(_) | None => Err(Failure::failed(format!("guest cluster {name} was deleted")).code("BE-2002")),
     }
+}
+
+/// For work that can end although the cluster is not ready.
+pub(super) async fn until(
+    session: &mut Session<'_>,
+    cluster: GuestClusterView,
+    has_ended: impl Fn(&GuestClusterView) -> bool,
+    timeout: Option<Duration>,
+) -> Result<GuestClusterView, Failure> {
+    let name = cluster.metadata.name.clone();
+    let hint = format!("'{}' shows how far it is", check_command(&session.global.project, &name));
+    let last = follow(session, cluster, has_ended, (timeout, "work on it", hint)).await?;
+    last.ok_or_else(|| Failure::failed(format!("guest cluster {name} was deleted")).code("BE-2002"))
 }
 
 pub(super) async fn until_gone(

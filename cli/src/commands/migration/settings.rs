@@ -17,8 +17,16 @@ pub(super) async fn get(session: &mut Session<'_>) -> Result<v1::ClusterMobility
 }
 
 pub(super) async fn run(session: &mut Session<'_>, args: SettingsArgs) -> Result<(), Failure> {
-    let SettingsArgs { max_per_cluster, max_per_host, rebalance, busy_cpu, changes, request_id } = &args;
-    let changes_limits = max_per_cluster.is_some() || max_per_host.is_some();
+    let SettingsArgs {
+        max_per_cluster,
+        max_per_host,
+        rebalance,
+        busy_cpu,
+        migrate_external_after,
+        changes,
+        request_id,
+    } = &args;
+    let changes_limits = max_per_cluster.is_some() || max_per_host.is_some() || migrate_external_after.is_some();
     let is_change = changes_limits || rebalance.is_some() || busy_cpu.is_some() || !changes.is_empty();
     if is_change {
         session.require_fresh_reads();
@@ -33,6 +41,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: SettingsArgs) -> Result
             defaults: Some(defaults.into()),
             rebalance: rebalance.map_or(current.rebalance, |mode| v1::RebalanceMode::from(mode).into()),
             busy_cpu_percent: busy_cpu.map_or(current.busy_cpu_percent, |BusyCpu(percent)| percent),
+            migrate_external_after_ms: migrate_external_after.map(crate::duration::to_millis),
         };
         // See `replacing_write`.
         let read_revision = answer.meta.map(|meta| meta.revision).filter(|_| request_id.is_none());

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_model::{Meta, Name};
+use berth_state::Cluster;
 
 use crate::error::Error;
 
@@ -19,6 +20,23 @@ pub fn parse_image_name(text: &str) -> Result<Name, Error> {
         Error::invalid("BE-1001", format!("image name {:?} is not a valid name: {reason}", truncated(text)))
             .hint("use 1 to 63 characters of a-z, 0-9, '-' and '.', with a letter or digit at both ends, such as ubuntu-24.04")
     })
+}
+
+pub fn parse_volume_name(field: &str, text: &str) -> Result<Name, Error> {
+    Name::subdomain(text).map_err(|reason| {
+        Error::invalid("BE-1001", format!("{field} {:?} is not a valid name: {reason}", truncated(text))).hint(
+            "use 1 to 253 characters of a-z, 0-9, '-' and '.', with a letter or digit at both ends, such as data-1",
+        )
+    })
+}
+
+/// Like [`parse_volume_name`], for a volume that is to be created.
+pub(super) fn parse_new_volume_name(view: &Cluster, text: &str) -> Result<Name, Error> {
+    let name = parse_volume_name("volume name", text)?;
+    if view.has_volumes_like_claims() {
+        return Ok(name);
+    }
+    parse_name("volume name", text).map_err(|error| error.hint("dots and longer names need cluster version 4"))
 }
 
 /// Parses the name of a project; empty means the default project.
@@ -57,7 +75,7 @@ pub(super) fn check_labels(field: &str, map: &BTreeMap<String, String>, value_li
 }
 
 /// Shortens user input for error messages.
-pub(super) fn truncated(text: &str) -> String {
+pub(crate) fn truncated(text: &str) -> String {
     text.chars().take(80).collect()
 }
 

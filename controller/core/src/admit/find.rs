@@ -79,7 +79,7 @@ pub(super) fn find_volume_by_name<'a>(
     field: &str,
     text: &str,
 ) -> Result<&'a Arc<Volume>, Error> {
-    let name = parse_name(field, text)?;
+    let name = super::fields::parse_volume_name(field, text)?;
     view.volume_by_name(project, &name).ok_or_else(|| {
         Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no volume {name:?} in project {project:?}"))
             .hint("'berth volume list' shows the existing ones, 'berth volume create' creates one")

@@ -6,8 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use berth_model::guest_cluster::{
-    AddonFile, Addons, CLUSTER_NAME_LABEL, GuestCluster, GuestClusterSpec, GuestNetworking, NodePool, NodeTemplate,
-    ObservedGuestCluster,
+    Addons, GuestCluster, GuestClusterSpec, GuestNetworking, GuestRequest, NodePool, NodeRange, NodeStage, NodeTemplate,
 };
 use berth_model::network::NetworkObjectSpec;
 use berth_model::placement::Rules;
@@ -20,7 +19,7 @@ use berth_state::{Body, Cluster, Precondition, Rejection};
 use super::fields::{check_labels, is_label_key, is_label_word, parse_name, parse_project, truncated};
 use super::find::{Target, find_class};
 use super::guest_cluster_request::{GuestClusterRequest, NodePoolRequest};
-use super::{CreateSecret, create_secret, decrypt_secret, guest_networking, keep_needed_addresses, rules, spec};
+use super::{guest_networking, guest_settings, keep_needed_addresses, rules, spec};
 use crate::error::{Error, ErrorKind};
 use crate::guest_cluster::parts;
 use crate::ports::Seal;
@@ -34,7 +33,7 @@ const MIN_DISK_SIZE: Bytes = Bytes::gib(1);
 const RESERVED_NODE_LABELS: [&str; 2] = ["kubernetes.io/hostname", "node-role.kubernetes.io/control-plane"];
 /// Rules that each node gets in addition.
 const ADDED_RULES: usize = 3;
-const MAX_LIST_LENGTH: usize = 32;
+pub(super) const MAX_LIST_LENGTH: usize = 32;
 
 /// What admission needs of its controller.
 #[derive(Clone, Copy)]
@@ -92,7 +91,7 @@ pub(crate) fn create(
         && view.hosts.values().all(|host| host.inventory.accelerator.accelerator == Accelerator::Tcg);
     let fixed = Fixed { networking, is_slow: request.is_slow.unwrap_or(is_emulated) };
     let (spec, mut steps) = build_spec(view, &meta, request, fixed, None, around)?;
-    let cluster = GuestCluster { meta, spec, nodes: Vec::new(), observed: ObservedGuestCluster::default() };
+    let cluster = GuestCluster::new(meta, spec);
     let part = |name, spec| {
         let (uid, project, labels) = (Uid::from_bits((around.random)()), project.clone(), cluster.part_labels());
         Body::from(NetworkCommand::Create { uid, project, name, labels, spec })
@@ -117,7 +116,7 @@ pub(crate) fn update(
     around: Surroundings<'_>,
 ) -> Result<Vec<Body>, Error> {
     let cluster = find_guest_cluster(view, target)?;
-    let GuestClusterSpec { networking, is_slow, addons, .. } = &cluster.spec;
+    let GuestClusterSpec { networking, is_slow, .. } = &cluster.spec;
     guest_networking::check_unchanged(view, cluster, request)?;
     if request.is_slow.is_some_and(|requested| requested != *is_slow) {
         return Err(unchangeable("slow"));
@@ -125,7 +124,7 @@ pub(crate) fn update(
     let fixed = Fixed { networking: networking.clone(), is_slow: *is_slow };
     let (spec, mut steps) = build_spec(view, &cluster.meta, request, fixed, Some(&cluster.spec), around)?;
     let replaced =
-        addons.files.iter().filter(|file| !spec.addons.files.contains(file)).map(|file| Body::DeleteSecret {
+        cluster.spec.files().filter(|file| spec.files().all(|kept| kept != *file)).map(|file| Body::DeleteSecret {
             project: cluster.meta.project.clone(),
             name: file.secret.clone(),
             expect: Precondition::default(),
@@ -154,9 +153,55 @@ pub(crate) fn scale(view: &Cluster, target: &Target, pool: &str, count: u32) -> 
     } else {
         format!("the guest cluster has no pool {:?}", truncated(pool))
     };
-    found.ok_or_else(|| invalid("pool", problem).hint(format!("name one of {}", names.join(", "))))?.count = count;
+    let found = found.ok_or_else(|| invalid("pool", problem).hint(format!("name one of {}", names.join(", "))))?;
+    if let Some(NodeRange { min, max }) = found.range.filter(|range| !range.contains(count)) {
+        return Err(invalid("count", format!("the pool {} scales by itself, from {min} to {max} nodes", found.name))
+            .hint(format!(
+                "change that with 'berth kube update {} --pool {},min=N,max=N'",
+                cluster.meta.name, found.name
+            )));
+    }
+    found.count = count;
     check_counts(&spec)?;
     Ok(vec![update_command(cluster, target, cluster.meta.labels.clone(), spec)])
+}
+
+/// Removes these nodes from a pool that the autoscaler sets, without successors. One that is leaving already is skipped.
+pub(crate) fn remove_nodes(view: &Cluster, target: &Target, pool: &str, names: &[String]) -> Result<Vec<Body>, Error> {
+    let cluster = find_guest_cluster(view, target)?;
+    let (mut nodes, mut count) = (cluster.nodes.clone(), count_of_scaling_pool(cluster, pool)?);
+    for name in names {
+        let node = nodes.iter_mut().find(|node| node.name.as_str() == name && node.pool.as_str() == pool);
+        let node = node.ok_or_else(|| invalid("nodes", format!("the pool has no node {:?}", truncated(name))))?;
+        if node.stage <= NodeStage::Joined {
+            node.stage = if node.stage == NodeStage::Joined { NodeStage::Draining } else { NodeStage::Deleting };
+            node.leaves_because = "the autoscaler does not need it".into();
+            count = count.saturating_sub(1);
+        }
+    }
+    // A node that is being replaced and its successor count as one.
+    let staying = nodes.iter().filter(|node| node.pool.as_str() == pool && node.stage <= NodeStage::Joined).count();
+    let count = count.max(count_of_scaling_pool(cluster, pool)?.min(u32::try_from(staying).unwrap_or(u32::MAX)));
+    let mut steps = scale(view, target, pool, count)?;
+    if let [Body::GuestCluster(command)] = &mut steps[..]
+        && let GuestClusterCommand::Update { project, name, expect, .. } = &mut **command
+    {
+        let (project, name, observed) = (project.clone(), name.clone(), cluster.observed.clone());
+        let note = GuestClusterCommand::Note { project, name, nodes, observed, expect: std::mem::take(expect) };
+        steps.insert(0, note.into());
+    }
+    Ok(steps)
+}
+
+pub(crate) fn count_of_scaling_pool(cluster: &GuestCluster, name: &str) -> Result<u32, Error> {
+    let pool = cluster.spec.workers.iter().find(|pool| pool.name.as_str() == name && pool.range.is_some());
+    pool.map(|pool| pool.count)
+        .ok_or_else(|| invalid("pool", format!("{:?} does not scale by itself", truncated(name))))
+}
+
+pub(crate) fn request_command(cluster: &GuestCluster, target: &Target, request: GuestRequest) -> Body {
+    let Meta { project, name, uid, .. } = cluster.meta.clone();
+    GuestClusterCommand::Request { project, name, uid, request, expect: target.precondition() }.into()
 }
 
 pub(crate) fn upgrade(view: &Cluster, target: &Target, image: &str) -> Result<Vec<Body>, Error> {
@@ -206,8 +251,8 @@ fn build_spec(
     }
     workers.sort_by(|a, b| a.name.cmp(&b.name));
     check_distinct("workers", workers.iter().map(|pool| pool.name.as_str()))?;
-    let current_files = current.map_or(&[][..], |current| &current.addons.files);
-    let (files, secrets) = addon_files(view, meta, request, current_files, around)?;
+    let mut sealer = guest_settings::FileSealer { view, meta, current, around, secrets: Vec::new() };
+    let (files, kubeadm) = (sealer.addons(&request.addons)?, sealer.kubeadm(request.kubeadm.as_ref())?);
     let spec = GuestClusterSpec {
         image: spec::find_image(view, &meta.project, &request.image)?.name,
         control_plane: node_pool(view, "control_plane", &request.control_plane, true, current)?,
@@ -224,9 +269,11 @@ fn build_spec(
         is_slow,
         replace_after: time("replace_after", request.replace_after_ms, if is_slow { 1200 } else { 300 })?,
         drain_timeout: time("drain_timeout", request.drain_timeout_ms, 600)?,
+        kubeadm,
+        etcd_backups: guest_settings::etcd_backups(view, request.etcd_backups.as_ref(), current)?,
     };
     check_counts(&spec)?;
-    Ok((spec, secrets))
+    Ok((spec, sealer.secrets))
 }
 
 fn parse_short_name(field: &str, text: &str, max: usize) -> Result<Name, Error> {
@@ -238,11 +285,11 @@ fn parse_short_name(field: &str, text: &str, max: usize) -> Result<Name, Error> 
     Ok(name)
 }
 
-fn check_length(field: &str, count: usize, max: usize) -> Result<(), Error> {
+pub(super) fn check_length(field: &str, count: usize, max: usize) -> Result<(), Error> {
     if count > max { Err(invalid(field, format!("{count} are given, at most {max} are allowed"))) } else { Ok(()) }
 }
 
-fn check_distinct<'a>(field: &str, mut names: impl Iterator<Item = &'a str>) -> Result<(), Error> {
+pub(super) fn check_distinct<'a>(field: &str, mut names: impl Iterator<Item = &'a str>) -> Result<(), Error> {
     let mut seen = BTreeSet::new();
     names
         .find(|name| !seen.insert(*name))
@@ -255,8 +302,12 @@ fn check_counts(spec: &GuestClusterSpec) -> Result<(), Error> {
         return Err(invalid("control_plane.count", format!("{count} is not an odd number up to {max}"))
             .hint("etcd needs a majority: 3 nodes survive the loss of one, and 5 that of two"));
     }
-    check_length("nodes", spec.node_count() as usize, GuestClusterSpec::MAX_NODES as usize)?;
-    guest_networking::check_capacity(spec)
+    let mut largest = spec.clone();
+    for pool in &mut largest.workers {
+        pool.count = pool.range.map_or(pool.count, |range| range.max);
+    }
+    check_length("nodes", largest.node_count() as usize, GuestClusterSpec::MAX_NODES as usize)?;
+    guest_networking::check_capacity(&largest)
 }
 
 fn time(field: &str, millis: Option<u64>, default_seconds: u64) -> Result<Millis, Error> {
@@ -347,7 +398,17 @@ fn node_pool(
         labels: request.labels.clone(),
         taints: request.taints.clone(),
     };
-    Ok(NodePool { name, count: if is_control_plane { request.count.max(1) } else { request.count }, template })
+    let range = request.range.or_else(|| current?.pool(&name)?.range).filter(|range| (range.min, range.max) != (0, 0));
+    let count = match range {
+        None if is_control_plane => request.count.max(1),
+        None => request.count,
+        Some(_) if is_control_plane => return Err(invalid(field, "only workers can have a minimum and a maximum")),
+        Some(NodeRange { min, max }) if min > max => {
+            return Err(invalid(field, format!("its minimum of {min} nodes is above its maximum of {max}")));
+        }
+        Some(NodeRange { min, max }) => request.count.clamp(min, max),
+    };
+    Ok(NodePool { name, count, template, range })
 }
 
 fn storage_classes(view: &Cluster, names: &[String]) -> Result<Vec<Name>, Error> {
@@ -390,47 +451,4 @@ fn ssh_keys(keys: &[String]) -> Result<Vec<String>, Error> {
             .hint("give the line in a file such as id_ed25519.pub"))
     };
     keys.iter().enumerate().map(check).collect()
-}
-
-fn addon_files(
-    view: &Cluster,
-    meta: &Meta,
-    request: &GuestClusterRequest,
-    current: &[AddonFile],
-    around: Surroundings<'_>,
-) -> Result<(Vec<AddonFile>, Vec<Body>), Error> {
-    check_length("addons", request.addons.len(), Addons::MAX_FILES)?;
-    check_distinct("addons", request.addons.iter().map(|(name, _)| name.as_str()))?;
-    let size = Bytes(request.addons.iter().map(|(_, text)| text.0.len() as u64).sum());
-    if size > Addons::MAX_FILES_SIZE {
-        return Err(invalid(
-            "addons",
-            format!("they have {} bytes, at most {} are allowed", size.0, Addons::MAX_FILES_SIZE),
-        )
-        .hint("install the others with kubectl or Helm when the cluster is ready"));
-    }
-    let (mut files, mut secrets) = (Vec::new(), Vec::new());
-    for (name, text) in &request.addons {
-        let (field, name) = (format!("addons.{}", truncated(name)), parse_name("add-on name", name)?);
-        let is_same = |file: &&AddonFile| {
-            let stored = || decrypt_secret(view, &meta.project, file.secret.as_str(), around.seal);
-            file.name == name && (text.0.is_empty() || stored().is_ok_and(|stored| stored == *text))
-        };
-        if let Some(file) = current.iter().find(is_same) {
-            files.push(file.clone());
-            continue;
-        }
-        if !std::str::from_utf8(&text.0).is_ok_and(|text| !text.trim().is_empty() && !text.contains('\0')) {
-            return Err(invalid(&field, "it is empty, or not in UTF-8")
-                .hint("give Kubernetes manifests in YAML, saved as UTF-8"));
-        }
-        let random = (around.random)();
-        let secret = format!("{}-addon-{}", meta.name, Uid::from_bits(random));
-        let labels = [(CLUSTER_NAME_LABEL.to_owned(), meta.name.to_string())].into();
-        files.push(AddonFile { name, secret: parse_name(&field, &secret)? });
-        let request = CreateSecret { project: meta.project.to_string(), name: secret, labels, data: text.0.clone() };
-        secrets.push(create_secret(view, &request, random, around.seal)?);
-    }
-    files.sort_by_key(|file| file.name.as_str() != AddonFile::CNI);
-    Ok((files, secrets))
 }

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use berth_model::guest_cluster::NodeTaint;
+use berth_model::guest_cluster::{NodeRange, NodeTaint};
 use berth_model::placement::Rules;
 use berth_model::session::UserData;
+use berth_model::storage::Retention;
 use berth_model::vm::Performance;
 
 /// Not validated. Where a setting never changes, an update may leave it empty.
@@ -41,6 +42,28 @@ pub struct GuestClusterRequest {
     pub replace_after_ms: Option<u64>,
     /// If it is missing, the timeout is ten minutes.
     pub drain_timeout_ms: Option<u64>,
+    /// None keeps the current settings, like the next: clients of release 0.3 know neither.
+    pub kubeadm: Option<KubeadmRequest>,
+    pub etcd_backups: Option<EtcdBackupRequest>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct KubeadmRequest {
+    pub api_names: Vec<String>,
+    /// By `COMPONENT/NAME`.
+    pub flags: BTreeMap<String, String>,
+    /// Names and texts. In an update, an empty text keeps the current one.
+    pub files: Vec<(String, UserData)>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct EtcdBackupRequest {
+    /// Empty ends the backups.
+    pub pool: String,
+    /// None: every hour.
+    pub every_ms: Option<u64>,
+    /// Without any rule, the last 24 stay, and those of 7 days.
+    pub retention: Retention,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -61,4 +84,6 @@ pub struct NodePoolRequest {
     pub rules: Rules,
     pub labels: BTreeMap<String, String>,
     pub taints: Vec<NodeTaint>,
+    /// None keeps the current range, and a maximum of 0 ends it.
+    pub range: Option<NodeRange>,
 }

@@ -20,6 +20,7 @@ const BANDWIDTH: RangeInclusive<Bytes> = Bytes::mib(1)..=Bytes::gib(1024);
 const PER_CLUSTER: RangeInclusive<u32> = 1..=1000;
 const PER_HOST: RangeInclusive<u32> = 1..=64;
 /// A target must stay ten points below the limit, so a lower one would leave no targets.
+const EXTERNAL_WAIT_MS: RangeInclusive<u64> = 1000..=24 * 3600 * 1000;
 const BUSY_CPU_PERCENT: RangeInclusive<u32> = 20..=99;
 
 /// `field` is the name of the settings in the request.
@@ -47,7 +48,14 @@ pub fn check_migration_policy(projects: &Selector, vms: &Selector, settings: &Mi
 }
 
 pub fn check_cluster_mobility(spec: &ClusterMobilitySpec) -> Result<(), Error> {
-    let ClusterMobilitySpec { limits, defaults, rebalance: _, busy_cpu_percent } = spec;
+    let ClusterMobilitySpec { limits, defaults, rebalance: _, busy_cpu_percent, migrate_external_after } = spec;
+    let wait = migrate_external_after.map(|wait| wait.0);
+    check_range(
+        "migrate_external_after_ms",
+        wait,
+        &EXTERNAL_WAIT_MS,
+        "0 waits for the owner for ever; 5 minutes are usual",
+    )?;
     check_range("max_per_cluster", Some(limits.per_cluster), &PER_CLUSTER, "the default is 20")?;
     check_range("max_per_host", Some(limits.per_host), &PER_HOST, "the default is 2")?;
     check_range("busy_cpu_percent", *busy_cpu_percent, &BUSY_CPU_PERCENT, "omit it to ignore the load; 80 is usual")?;

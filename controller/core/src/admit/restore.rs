@@ -13,7 +13,7 @@ use berth_state::apply::apply;
 use berth_state::storage::{BackupCommand, BackupRef, NewObject, Recreation, SavedVm, SavedVolume};
 use berth_state::{Body, Cluster, Rejection};
 
-use super::fields::{check_labels, parse_name, truncated};
+use super::fields::{check_labels, parse_name, parse_new_volume_name, truncated};
 use super::find::{Target, find_class, find_snapshot, find_snapshot_disk};
 use super::{vm, vm_copy};
 use crate::backups::Original;
@@ -216,7 +216,7 @@ impl<'a> Restore<'a> {
                     ))
                     .hint("attach it as it is with --keep-volumes, or delete it; with --name, the VM gets a copy"));
                 }
-                disk.name = parse_name("volume name", &format!("{}-{}", vm.name, disk.name))?;
+                disk.name = parse_new_volume_name(self.view, &format!("{}-{}", vm.name, disk.name))?;
             }
             let (source, uid) = (disk.volume, self.uid_for(disk.volume.0, fresh_uid));
             if uid != source.0 {
@@ -235,7 +235,7 @@ impl<'a> Restore<'a> {
             Some(vm) => (fresh_uid(), format!("{:.58}-boot", vm.name.as_str())),
             None => (self.uid_for(disk.volume.0, fresh_uid), disk.name.to_string()),
         };
-        let name = parse_name("volume name", if given.is_empty() { &name } else { given })?;
+        let name = parse_new_volume_name(self.view, if given.is_empty() { &name } else { given })?;
         self.volume(disk.volume, uid, name, original)
     }
 

@@ -8,7 +8,7 @@ use berth_model::{Bytes, Name, Uid, VolumeUid};
 use berth_state::storage::{NewObject, StorageCommand, VolumeContent};
 use berth_state::{Body, Cluster, Precondition, Rejection};
 
-use super::fields::{check_labels, parse_name, parse_project};
+use super::fields::{check_labels, parse_new_volume_name, parse_project};
 use super::find::{Target, find_class, find_host_uid, find_snapshot, find_snapshot_disk, find_volume};
 use super::spec;
 use super::vm::{UpdateVm, update_vm};
@@ -28,8 +28,8 @@ pub struct CreateVolume {
     pub size: u64,
     /// Name of the image to copy; empty creates a blank volume.
     pub image: String,
-    /// The project in which `image` is looked up instead. Whoever sets it has checked the right `volume.use` there.
-    pub image_project: Option<Name>,
+    /// The project in which `image` or `from_volume` is looked up instead. Whoever sets it has checked the right `volume.use` there.
+    pub source_project: Option<Name>,
     pub limits: IoLimits,
     /// Empty means that of the source, or else the default.
     pub storage_class: String,
@@ -50,7 +50,7 @@ pub struct UpdateVolume {
 }
 
 pub fn create_volume(view: &Cluster, request: &CreateVolume, random: u128) -> Result<Body, Error> {
-    let name = parse_name("volume name", &request.name)?;
+    let name = parse_new_volume_name(view, &request.name)?;
     let project = parse_project(&request.project)?;
     check_labels("labels", &request.labels, 63)?;
     check_labels("annotations", &request.annotations, 16 * 1024)?;
@@ -87,12 +87,13 @@ fn find_content(view: &Cluster, request: &CreateVolume) -> Result<(VolumeContent
         ("", "", "") => Ok((VolumeContent::Spec, VolumeSource::Blank, None)),
         (image, "", "") => {
             let own = parse_project(&request.project)?;
-            let image = spec::find_image(view, request.image_project.as_ref().unwrap_or(&own), image)?;
+            let image = spec::find_image(view, request.source_project.as_ref().unwrap_or(&own), image)?;
             let size = Some(image.virtual_size);
             Ok((VolumeContent::Spec, VolumeSource::Image(image), size))
         }
         ("", volume, "") => {
-            let volume = find_volume(view, &named(volume))?;
+            let project = request.source_project.as_ref().map_or(request.project.as_str(), Name::as_str);
+            let volume = find_volume(view, &Target::named(project, volume))?;
             Ok((VolumeContent::Volume(volume.uid()), volume.spec.source.clone(), Some(volume.spec.size)))
         }
         ("", volume, snapshot) => {

@@ -15,8 +15,8 @@ pub(crate) use scan::{Next, Scan};
 pub(crate) use schedule::Scheduler;
 pub use status::{VmBackups, schedules};
 pub use warnings::{
-    backup_warning, guest_cluster_warning, pool_warning, unreported_hosts_warning, version_warning, vm_warning,
-    withheld_pool_warnings,
+    backup_warning, etcd_backup_warning, guest_cluster_warning, pool_warning, unreported_hosts_warning,
+    version_warning, vm_warning, withheld_pool_warnings,
 };
 
 use crate::error::Error;

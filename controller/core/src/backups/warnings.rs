@@ -72,6 +72,14 @@ pub fn guest_cluster_warning(view: &Cluster, cluster: &GuestCluster) -> Option<S
     schedule_warning(view, &node, &format!("the keys of guest cluster {}", cluster.meta.name))
 }
 
+pub fn etcd_backup_warning(view: &Cluster, cluster: &GuestCluster) -> Option<String> {
+    let pool = &view.pool(&cluster.spec.etcd_backups.as_ref()?.pool).filter(|pool| is_plain(pool))?.meta.name;
+    let name = &cluster.meta.name;
+    Some(format!(
+        "pool {pool} is not encrypted, so it will have the Secrets of guest cluster {name} in plain text; {REMEDY}"
+    ))
+}
+
 fn schedule_warning(view: &Cluster, vm: &Meta, exposed: &str) -> Option<String> {
     let (pool, schedule, _) = schedules(view).find(|(pool, _, schedule)| is_plain(pool) && schedule.selects(vm))?;
     let pool = &pool.meta.name;

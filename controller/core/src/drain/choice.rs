@@ -12,7 +12,7 @@ use berth_model::{Bytes, HostUid, VmUid, VolumeUid};
 use berth_planner::PlannerIndex;
 use berth_planner::migration::{MovePlanner, find_obstacle};
 use berth_state::Cluster;
-use berth_state::drains::permitted_evacuations;
+use berth_state::drains::next_evacuations;
 
 use crate::status;
 
@@ -78,7 +78,7 @@ pub(super) fn choose(
     entry: &DrainedVm,
 ) -> Result<Choice, String> {
     let mut reasons: Vec<String> = Vec::new();
-    for &evacuation in permitted_evacuations(vm) {
+    for &evacuation in next_evacuations(vm, entry) {
         let target = match evacuation {
             Evacuation::LiveMigration => migration_target(view, planner, vm, entry, LIVE_ATTEMPTS).map(Some),
             Evacuation::PausedCopy => {

@@ -15,7 +15,7 @@ use berth_planner::PlannerIndex;
 use berth_planner::migration::MovePlanner;
 use berth_state::apply::is_confirmed_down;
 use berth_state::budgets::BudgetTally;
-use berth_state::drains::{DrainCommand, is_settled, permitted_evacuations};
+use berth_state::drains::{DrainCommand, is_settled, next_evacuations};
 use berth_state::mobility::MigrationCommand;
 use berth_state::{Body, Cluster};
 
@@ -156,9 +156,16 @@ impl<'a> Round<'a> {
         let moving = entries.iter().filter(|(entry, _)| self.takes_a_turn(entry)).count();
         let mut free_turns = (view.mobility_spec().limits.per_host as usize).saturating_sub(moving);
         let may_disturb = drain.state == DrainState::Running && self.now < drain.deadline;
+        let has_waited_for_owners = view.end_of_wait_for_owners(drain).is_some_and(|end| self.now >= end);
         let mut waits = Vec::new();
         for (entry, vm) in entries {
             let reason = match entry.evacuation {
+                Some(Evacuation::TellOwner) if may_disturb && has_waited_for_owners => {
+                    let obstacle = self.begin_evacuation(host, entry, vm, &mut free_turns).err();
+                    obstacle
+                        .map(|reason| format!("its owner has not answered, and it is not migrated: {reason}"))
+                        .unwrap_or_default()
+                }
                 Some(evacuation) => self.watch_evacuation(host, entry, vm, evacuation),
                 None if starting.contains(&entry.vm) => "it is starting".into(),
                 None if may_disturb => {
@@ -214,7 +221,13 @@ impl<'a> Round<'a> {
             Evacuation::ColdMove | Evacuation::Stop => {
                 choice::pending_change(self.view, host, vm).unwrap_or_else(|| "it is shutting down".into())
             }
-            Evacuation::TellOwner => "its owner must stop, delete or migrate it".into(),
+            Evacuation::TellOwner => {
+                let otherwise = match self.view.mobility_spec().migrate_external_after {
+                    Some(wait) => format!("the drain migrates it when it has lasted {} s", wait.0 / 1000),
+                    None => "with 'berth migration settings --migrate-external-after 5m', drains do that".into(),
+                };
+                format!("its owner must stop, delete or migrate it; {otherwise}")
+            }
         }
     }
 
@@ -232,8 +245,10 @@ impl<'a> Round<'a> {
         if let Some((_, reason)) = entry.last_failure.as_ref().filter(|_| self.has_just_failed(entry)) {
             return Err(format!("its last attempt has failed: {reason}"));
         }
-        let needs_turn = !matches!(permitted_evacuations(vm), [] | [Evacuation::Stop | Evacuation::TellOwner]);
-        let has_budget = self.view.budgets_of(vm).next().is_some();
+        let needs_turn = !matches!(next_evacuations(vm, entry), [] | [Evacuation::Stop | Evacuation::TellOwner]);
+        // A VM whose owner was told counts as disturbed already.
+        let is_first_step = entry.evacuation.is_none();
+        let has_budget = is_first_step && self.view.budgets_of(vm).next().is_some();
         let lacks_turn = needs_turn && (*free_turns == 0 || self.failed_searches >= MAX_FAILED_SEARCHES)
             || has_budget && self.evacuations_with_budgets == MAX_EVACUATIONS_WITH_BUDGETS;
         if let Some((at, reason)) = self.earlier_refusals.remove(&entry.vm)
@@ -245,14 +260,16 @@ impl<'a> Round<'a> {
         if lacks_turn {
             return Err("other VMs go first".into());
         }
-        if let Some(objection) = self.budgets.objection(vm) {
+        if is_first_step && let Some(objection) = self.budgets.objection(vm) {
             return Err(objection);
         }
         let choice = choice::choose(self.view, &mut self.planner, vm, entry).inspect_err(|reason| {
             self.failed_searches += 1;
             self.refusals.insert(entry.vm, (self.now, reason.clone()));
         })?;
-        self.budgets.disturb(vm);
+        if is_first_step {
+            self.budgets.disturb(vm);
+        }
         self.evacuations_with_budgets += usize::from(has_budget);
         *free_turns -= usize::from(needs_turn);
         let (evacuation, migration) = (choice.evacuation, (self.fresh_uid)());

@@ -374,6 +374,26 @@ fn stop_and_external_need_no_target() {
     assert!(stays_down(rig.world.current_vm(stops)) && !must_leave(&rig));
 }
 
+#[test]
+fn external_vm_migrates_when_its_owner_does_not_answer() {
+    let mut rig = Rig::with_hosts(2);
+    let vm = rig.add_vm(1, 1, EvictionStrategy::External);
+    rig.world.apply_ok(start_drain(1));
+    rig.wait(Millis::seconds(1));
+    rig.wait(Millis::seconds(20));
+    assert!(rig.world.drained_vm(1, vm).waits_for.contains("--migrate-external-after"));
+    let spec = berth_model::mobility::ClusterMobilitySpec {
+        migrate_external_after: Some(Millis::seconds(60)),
+        ..Default::default()
+    };
+    let expect = Precondition::default();
+    rig.world.apply_ok(berth_state::mobility::MigrationCommand::SetClusterMobility { spec, expect }.into());
+    rig.wait(Millis::seconds(20));
+    assert_eq!(rig.migrating_vms(), []);
+    rig.wait(Millis::seconds(20));
+    assert_eq!(rig.migrating_vms(), [vm]);
+}
+
 /// The duty has no wall clock, and nothing else writes to the log of this cluster.
 #[tokio::test(start_paused = true)]
 async fn new_leader_ends_drain_at_its_deadline() {

@@ -21,8 +21,13 @@ pub(super) fn next_task(facts: Facts<'_>, addons_key: Option<&str>, is_survey_fr
             .applied
             .as_ref()
             .is_some_and(|(addons, key)| *addons == cluster.spec.addons && Some(&**key) == addons_key);
-    if addons_key.is_some_and(|key| key != cluster.observed.addons_applied_with) && !is_applied {
+    if addons_key
+        .is_some_and(|key| key != cluster.observed.addons_applied_with && !is_applied || findings.are_addons_outdated())
+    {
         tasks.push(Task::ApplyAddons);
+    }
+    if !cluster.are_holders_bound() {
+        tasks.push(Task::BindHolders(cluster.requests.holders_generation));
     }
     for node in &cluster.nodes {
         let name = node.name.clone();

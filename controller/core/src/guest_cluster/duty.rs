@@ -1,29 +1,35 @@
 //! The duty that turns the plans for guest clusters into commands and calls. Without a guest cluster, it does nothing.
 //!
-//! Each cluster has at most one proposal and one call to its API under way, besides its add-ons, and waits for no other cluster.
+//! Each cluster has at most one proposal and one call to its API under way, besides its add-ons and a backup, and waits for no other cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use berth_model::guest_cluster::{GuestCluster, GuestNode, NodeStage, ROLE_LABEL};
-use berth_model::kube::{KubeAction, KubeObject};
+use berth_model::guest_cluster::{
+    EtcdBackup, GuestCluster, GuestNode, NodeStage, ROLE_LABEL, digest_of, parse_version,
+};
+
 use berth_model::network::{NetworkObjectKind, NetworkObjectSpec};
-use berth_model::{Actor, Meta, Millis, Name, Uid};
+use berth_model::session::UserData;
+use berth_model::{Meta, Millis, Name, Uid};
 use berth_planner::PlannerIndex;
 use berth_state::guest_clusters::GuestClusterCommand;
-use berth_state::kube::KubeCommand;
+
 use berth_state::network_objects::NetworkCommand;
-use berth_state::{Body, Cluster, Command, Precondition};
+use berth_state::{Body, Cluster, Precondition};
 
 use super::actions::next_task;
+use super::backups::{Attempt, Outcome};
 use super::findings::{Answer, Findings, Pace, Task, elapsed, is_running, vm_of};
-use super::parts;
+use super::parts::{self, MAX_BATCH_LENGTH, key_of, transaction};
 use super::plan::{Facts, Plan};
-use super::port::{GuestAccess, GuestAction, GuestPort, NodeConsole, Survey};
+use super::port::{AddonAccess, BackupOrder, BootFacts, GuestAccess, GuestAction, GuestPort, NodeConsole, Survey};
 use super::progress::clause;
-use crate::admit::{self, CreateSecret, CreateVm, Target, decrypt_secret};
+use super::removal::removal;
+use super::token::{Tokens, autoscaler_name, new_token};
+use crate::admit::{self, CreateSecret, CreateVm, Target};
 use crate::error::Error;
 use crate::leader::{Duty, Proposed, Step};
 
@@ -39,10 +45,6 @@ const RETRY_DELAY: Millis = Millis::seconds(5);
 const CONSOLE_INTERVAL: Millis = Millis::seconds(8);
 /// Of one cluster at a time. Each is a connection to a host.
 const MAX_CONSOLE_READS: usize = 16;
-/// So many VMs with their user data fit into one entry of the log.
-const MAX_BATCH_LENGTH: usize = 16;
-/// So much of the objects of the Kubernetes API fits into one entry.
-const MAX_BATCH_BYTES: u64 = 1 << 20;
 /// The health of etcd's members is taken to be unchanged for this long.
 const FRESH_SURVEY: Millis = Millis::seconds(2);
 
@@ -55,6 +57,7 @@ pub struct GuestClusters {
 }
 
 #[derive(Default)]
+#[allow(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 struct Tended {
     findings: Findings,
     /// As it was at the last visit.
@@ -65,6 +68,8 @@ struct Tended {
     is_calling: bool,
     /// Add-ons may take minutes, so other calls go on beside them.
     is_applying: bool,
+    /// So may a backup, on its way to the pool or back.
+    is_transferring: bool,
     /// When the last survey ended, and whether it was the last call.
     surveyed: Option<(Millis, bool)>,
     /// Why the last change failed, and when.
@@ -82,6 +87,8 @@ enum Reply {
     Surveyed { asked_at: Millis, server: Name, result: Result<Survey, String> },
     Acted(Task, Result<(), String>),
     ConsoleRead(Name, Result<NodeConsole, String>),
+    BackedUp(Attempt, Result<EtcdBackup, String>),
+    Delivered(Result<(), String>),
 }
 
 impl fmt::Debug for GuestClusters {
@@ -109,7 +116,10 @@ impl Duty for GuestClusters {
         if !std::mem::replace(&mut self.has_timer, true) {
             step.after(TICK, Event(None));
         }
-        let controllers = self.port.controller_endpoints();
+        let has_relays = view.hosts.values().all(|host| host.inventory.has_release_0_4());
+        let direct = (!has_relays).then(|| self.port.controller_endpoints());
+        let authorities = view.authority.as_ref().and_then(|authority| authority.trusted_certificates());
+        let authorities = digest_of(&authorities.unwrap_or_default());
         let mut due = Vec::new();
         for cluster in view.guest_clusters.values() {
             let own = self.clusters.entry(cluster.meta.uid).or_default();
@@ -119,7 +129,10 @@ impl Duty for GuestClusters {
         for (_, cluster) in due.into_iter().take(MAX_VISITS) {
             let own = self.clusters.entry(cluster.meta.uid).or_default();
             (own.seen, own.visited_at) = (Some(Arc::clone(cluster)), Some(step.now));
-            Round { port: &self.port, controllers: &controllers, cluster, own, step }.run(&mut self.planner_index);
+            let controllers = &parts::way_to_controllers(view, cluster, direct.as_deref());
+            let tokens = Tokens::open(view, cluster, step.services.seal());
+            Round { port: &self.port, controllers, authorities, tokens, cluster, own, step }
+                .run(&mut self.planner_index);
         }
     }
 
@@ -191,6 +204,10 @@ impl Tended {
                 }
                 findings.results.insert(task, (now, result));
             }
+            Reply::BackedUp(attempt, result) => {
+                (self.is_transferring, findings.backup) = (false, Some(Outcome { at: now, attempt, result }));
+            }
+            Reply::Delivered(result) => (self.is_transferring, findings.delivery) = (false, Some((now, result))),
             Reply::ConsoleRead(name, result) => {
                 if let Some(node) = findings.nodes.get_mut(&name) {
                     node.is_reading = false;
@@ -204,7 +221,11 @@ impl Tended {
 /// One look at one cluster.
 struct Round<'a, 'step> {
     port: &'a Arc<dyn GuestPort>,
+    /// Where its add-ons reach them.
     controllers: &'a [SocketAddr],
+    /// A digest of the certificates by which its add-ons trust them.
+    authorities: u64,
+    tokens: Option<Tokens>,
     cluster: &'a Arc<GuestCluster>,
     own: &'a mut Tended,
     step: &'a mut Step<'step, Event>,
@@ -215,15 +236,14 @@ impl Round<'_, '_> {
         let (view, cluster, now) = (self.step.view, self.cluster, self.step.now);
         self.own.findings.follow(view, cluster, now);
         // What was applied belongs to a control plane that has been given up.
-        if cluster.observed.identity.is_empty() {
+        if cluster.observed.identity.is_empty()
+            || cluster.requests.restore.is_some() && self.own.findings.answer.is_none()
+        {
             self.own.findings.applied = None;
         }
         let wall_clock = self.step.services.wall_clock();
         let facts = Facts { view, cluster, findings: &self.own.findings, now, wall_clock };
-        let mut addons_key = facts.control_plane_image().to_string();
-        if cluster.spec.addons.needs_account() {
-            addons_key.extend(self.controllers.iter().flat_map(|endpoint| [" ".to_owned(), endpoint.to_string()]));
-        }
+        let addons_key = self.addons_key(facts);
         let mut plan = Plan::new(facts, index);
         plan.describe(&addons_key);
         if !cluster.meta.is_deleting() {
@@ -235,7 +255,8 @@ impl Round<'_, '_> {
         let mut obstacle = self.own.obstacle.clone();
         let (mut bodies, mut steps) = (Vec::new(), Vec::new());
         if obstacle.as_ref().is_none_or(|(at, _)| elapsed(*at, now) >= RETRY_DELAY) {
-            let tried = self.maintenance(&mut bodies).and_then(|()| self.create_nodes(&mut plan, &mut steps));
+            let tried =
+                self.maintenance(&addons_key, &mut bodies).and_then(|()| self.create_nodes(&mut plan, &mut steps));
             obstacle = match tried {
                 Err(reason) => Some((now, reason)),
                 // It has ended only if these succeed.
@@ -256,12 +277,24 @@ impl Round<'_, '_> {
             self.step.propose(bodies, move |result| Event(Some((uid, Reply::Proposed(result)))));
         } else if !cluster.meta.is_deleting() {
             self.read_consoles();
+            self.transfer_backup();
             self.call_api(addons_key);
         }
     }
 
+    /// Changes whenever the add-ons must be applied again although their spec is the same.
+    fn addons_key(&self, facts: Facts<'_>) -> String {
+        let mut words = vec![facts.control_plane_image().to_string()];
+        if self.cluster.spec.calls_berth() {
+            words.extend(self.controllers.iter().map(ToString::to_string));
+            words.extend(self.tokens.as_ref().map(|tokens| autoscaler_name(self.cluster, &tokens.current)));
+            words.push(self.authorities.to_string());
+        }
+        words.join(" ")
+    }
+
     /// Adds the commands that the stored object asks for.
-    fn maintenance(&self, bodies: &mut Vec<Body>) -> Result<(), String> {
+    fn maintenance(&self, addons_key: &str, bodies: &mut Vec<Body>) -> Result<(), String> {
         let (view, cluster, services) = (self.step.view, self.cluster, self.step.services);
         let deleted =
             cluster.nodes.iter().filter(|node| node.stage == NodeStage::Deleting && vm_of(view, node).is_some());
@@ -271,12 +304,20 @@ impl Round<'_, '_> {
             return Ok(());
         }
         // An adopted VM has lost the labels by which the load balancers find it.
-        for node in cluster.nodes.iter().filter(|node| node.is_outdated && node.stage < NodeStage::Deleting) {
+        for node in cluster.nodes.iter().filter(|node| node.is_outdated && node.stage < NodeStage::Leaving) {
             if vm_of(view, node).is_some_and(|vm| !vm.meta.labels.contains_key(ROLE_LABEL)) {
                 let (set, expect) = (parts::vm_labels(cluster, node), Precondition::default());
                 bodies.push(Body::SetLabels { vm: node.vm, set, remove: Vec::new(), expect });
             }
         }
+        // Its API server fails from the moment its member is removed, so it leaves the load balancer before.
+        for node in cluster.nodes.iter().filter(|node| node.stage == NodeStage::Leaving) {
+            if vm_of(view, node).is_some_and(|vm| vm.meta.labels.contains_key(ROLE_LABEL)) {
+                let (remove, expect) = (vec![ROLE_LABEL.to_owned()], Precondition::default());
+                bodies.push(Body::SetLabels { vm: node.vm, set: BTreeMap::new(), remove, expect });
+            }
+        }
+        bodies.extend(self.rotation(addons_key).transpose().map_err(|error| error.message)?);
         let project = &cluster.meta.project;
         let spec = NetworkObjectSpec::Policy(parts::policy(view, cluster, self.controllers));
         let policy = view.network_object(NetworkObjectKind::Policy, project, &cluster.policy_name());
@@ -291,7 +332,7 @@ impl Round<'_, '_> {
             let data = if name == cluster.keys_name() {
                 self.port.make_keys(cluster, services.wall_clock())?
             } else {
-                parts::new_token(cluster, [services.random(), services.random()]).into_bytes()
+                new_token(cluster, [services.random(), services.random()], services.wall_clock()).into_bytes()
             };
             let request = CreateSecret {
                 project: project.to_string(),
@@ -307,6 +348,18 @@ impl Round<'_, '_> {
         Ok(())
     }
 
+    /// The command that replaces the token of the add-ons, or ends the earlier one.
+    fn rotation(&self, addons_key: &str) -> Option<Result<Body, Error>> {
+        let (view, cluster, services) = (self.step.view, self.cluster, self.step.services);
+        // Controllers of release 0.3 know only one token.
+        view.info.filter(|info| info.version >= 4)?;
+        let is_in_use =
+            cluster.observed.addons_applied_with == addons_key && cluster.observed.addons_wait_for.is_empty();
+        let text = self.tokens.as_ref()?.next(cluster, is_in_use, services.wall_clock(), || services.random())?;
+        let secret = Target::named(cluster.meta.project.as_str(), cluster.token_name().as_str());
+        Some(admit::update_secret(view, &secret, text.as_bytes(), services.seal()))
+    }
+
     /// Adds new nodes to the plan and their VMs to `steps`, up to the first that would be rejected.
     fn create_nodes(&self, plan: &mut Plan<'_>, steps: &mut Vec<Body>) -> Result<(), String> {
         let (view, cluster, services) = (self.step.view, self.cluster, self.step.services);
@@ -316,6 +369,11 @@ impl Round<'_, '_> {
         }
         let access = parts::open_access(view, cluster, services.seal()).map_err(|error| error.message)?;
         let network = view.network_by_name(project, &cluster.network_name()).ok_or("its network does not exist")?;
+        let facts = BootFacts {
+            mtu: network.spec.link.mtu,
+            files: parts::open_files(view, cluster, &cluster.spec.kubeadm.files, services.seal())?,
+            oldest_etcd: self.own.findings.survey().and_then(|survey| survey.oldest_etcd),
+        };
         let mut trial = view.clone();
         for new in std::mem::take(&mut plan.new_nodes).into_iter().take(MAX_BATCH_LENGTH) {
             let failed = |reason: String| format!("a node of the pool {} cannot be created: {reason}", new.pool.name);
@@ -328,7 +386,7 @@ impl Round<'_, '_> {
                 other.pool == node.pool && (other.stage > NodeStage::Joined || plan.outdated.contains_key(&other.name))
             };
             let leaving: Vec<_> = plan.nodes.iter().filter(is_leaving).map(|other| other.name.clone()).collect();
-            let user_data = Some(self.port.user_data(&access, &node, network.spec.link.mtu).map_err(failed)?);
+            let user_data = Some(self.port.user_data(&access, &node, &facts).map_err(failed)?);
             let request = CreateVm { user_data, ..parts::vm_request(&trial, cluster, &node, &leaving) };
             let body =
                 admit::create_vm(&trial, &request, random, services.seal()).map_err(|error| failed(error.message))?;
@@ -369,6 +427,46 @@ impl Round<'_, '_> {
             let (port, name, vm) = (Arc::clone(self.port), name.clone(), Arc::clone(vm));
             self.request(async move { Reply::ConsoleRead(name, port.read_console(&vm).await) });
         }
+    }
+
+    fn transfer_backup(&mut self) {
+        let (view, cluster, services, findings) =
+            (self.step.view, self.cluster, self.step.services, &self.own.findings);
+        if self.own.is_transferring {
+            return;
+        }
+        let facts = Facts { view, cluster, findings, now: self.step.now, wall_clock: services.wall_clock() };
+        let port = Arc::clone(self.port);
+        let open = || parts::open_access(view, cluster, services.seal()).map_err(|error| error.message);
+        if let Some(founder) = facts.waiting_founder().and_then(|founder| vm_of(view, founder)).cloned()
+            && let Some(backup) = cluster.requests.restore.clone()
+        {
+            let access = open();
+            self.own.is_transferring = true;
+            return self.request(async move {
+                Reply::Delivered(async { port.deliver(&access?, &founder, &backup).await }.await)
+            });
+        }
+        let answered =
+            findings.answer.as_ref().and_then(|answer| cluster.nodes.iter().find(|node| node.name == answer.server));
+        let server = answered.and_then(|node| vm_of(view, node)).cloned();
+        let (Some(attempt), Some(server), Some(spec)) = (facts.due_backup(), server, &cluster.spec.etcd_backups) else {
+            return;
+        };
+        let members = cluster.nodes.iter().filter(|node| node.is_control_plane() && node.stage < NodeStage::Deleting);
+        let oldest = members.filter_map(|node| Some((parse_version(&node.version)?, &node.version))).min();
+        let order = BackupOrder {
+            pool: spec.pool.clone(),
+            saved_at: facts.wall_clock,
+            version: oldest.map(|(_, version)| version.clone()).unwrap_or_default(),
+            is_before_upgrade: attempt.image.is_some(),
+            retention: self.step.is_time_settled().then_some(spec.retention),
+        };
+        let access = open();
+        self.own.is_transferring = true;
+        self.request(
+            async move { Reply::BackedUp(attempt, async { port.back_up(&access?, &server, &order).await }.await) },
+        );
     }
 
     fn call_api(&mut self, addons_key: String) {
@@ -426,74 +524,24 @@ impl Round<'_, '_> {
             let node = cluster.nodes.iter().find(|node| node.name == *name);
             Box::new(node.expect("a task is about a node of the cluster").clone())
         };
-        let open = |name: &Name| {
-            decrypt_secret(self.step.view, &cluster.meta.project, name.as_str(), self.step.services.seal())
-                .map_err(|error| error.message)
-        };
         Ok(match task {
             Task::Admit(name) => GuestAction::Admit(node(name)),
             Task::Welcome(name) => GuestAction::Welcome(node(name)),
             Task::Drain(name) => GuestAction::Drain(name.clone()),
             Task::Forget(name) => GuestAction::Forget(name.clone()),
             Task::RemoveMember(id) => GuestAction::RemoveMember(*id),
+            Task::BindHolders(_) => GuestAction::BindHolders,
             Task::ApplyAddons => {
-                let files = cluster.spec.addons.files.iter().map(|file| Ok((file.name.clone(), open(&file.secret)?)));
-                GuestAction::ApplyAddons {
-                    files: files.collect::<Result<_, String>>()?,
-                    token: open(&cluster.token_name())?,
-                }
+                let files =
+                    parts::open_files(self.step.view, cluster, &cluster.spec.addons.files, self.step.services.seal())?;
+                let token = &self.tokens.as_ref().ok_or("the token of the add-ons cannot be read")?.current;
+                let access = AddonAccess {
+                    endpoints: self.controllers.to_vec(),
+                    token: UserData(token.clone().into_bytes()),
+                    autoscaler_name: autoscaler_name(cluster, token),
+                };
+                GuestAction::ApplyAddons { files, access }
             }
         })
     }
-}
-
-fn key_of(cluster: &GuestCluster) -> (Name, Name, Precondition) {
-    let Meta { project, name, revision, .. } = &cluster.meta;
-    (project.clone(), name.clone(), Precondition { revision: Some(*revision) })
-}
-
-fn transaction(bodies: Vec<Body>) -> Body {
-    let step = |body| Command { request: None, actor: Actor::leader(), body };
-    Body::Transaction { steps: bodies.into_iter().map(step).collect() }
-}
-
-/// The next commands for a cluster that is deleted, besides those for its VMs.
-fn removal(view: &Cluster, cluster: &GuestCluster) -> Result<Vec<Body>, Error> {
-    // The duty of the Kubernetes API deletes their volumes and load balancers. No client is left that could end a finalizer.
-    let is_untouched = |object: &&Arc<KubeObject>| !object.meta.is_deleting() || !object.meta.finalizers.is_empty();
-    let (mut deletions, mut bytes) = (Vec::<Body>::new(), 0);
-    for object in view.kube_objects_of(cluster).filter(is_untouched).take(MAX_BATCH_LENGTH) {
-        bytes += object.size().0;
-        if bytes > MAX_BATCH_BYTES && !deletions.is_empty() {
-            break;
-        }
-        let mut object = Box::new(KubeObject::clone(object));
-        let expect = Precondition { revision: Some(object.meta.revision) };
-        object.meta.deleted_at.get_or_insert(view.last_entry_time);
-        object.meta.finalizers.clear();
-        deletions.push(KubeCommand::Put { action: KubeAction::Delete, object, is_new: false, expect }.into());
-    }
-    if !cluster.nodes.is_empty() || view.kube_objects_of(cluster).next().is_some() {
-        return Ok(deletions);
-    }
-    let (project, name, _) = key_of(cluster);
-    let target = |name: Name| Target::named(project.as_str(), name.as_str());
-    let mut steps = vec![
-        GuestClusterCommand::Remove { project: project.clone(), name, expect: key_of(cluster).2 }.into(),
-        admit::delete_network_object(view, NetworkObjectKind::LoadBalancer, &target(cluster.balancer_name()))?,
-    ];
-    // With those that users have added to it, which would otherwise apply to the next cluster of this name.
-    let policies = view.network_objects_of(NetworkObjectKind::Policy, Some(&project));
-    for policy in policies.filter(|policy| policy.spec.network() == Some(&cluster.network_name())) {
-        steps.push(admit::delete_network_object(view, NetworkObjectKind::Policy, &target(policy.meta.name.clone()))?);
-    }
-    steps.push(admit::delete_network(view, &target(cluster.network_name()))?);
-    steps.extend(cluster.secret_names().filter_map(|name| admit::delete_secret(view, &target(name)).ok()));
-    // A VM of a user may keep the network for days, and each attempt would be an entry of the log.
-    let bodies = vec![transaction(steps)];
-    let batch = crate::reconcile::build_leader_batch(bodies.clone(), view.last_entry_time);
-    for answer in berth_state::apply::apply(&mut view.clone(), &batch).0 {
-        answer.result?;
-    }
-    Ok(bodies)
 }

@@ -10,6 +10,7 @@ use berth_model::vm::{Vm, VmPhase};
 use berth_model::{Millis, Name};
 use berth_state::Cluster;
 
+use super::backups::Outcome;
 use super::port::{EtcdMember, NodeConsole, Survey, SurveyedNode};
 use crate::status::phase_of;
 
@@ -63,6 +64,9 @@ pub(super) struct Findings {
     pub(super) results: BTreeMap<Task, (Millis, Result<(), String>)>,
     /// What the last `ApplyAddons` was given.
     pub(super) applied: Option<(Addons, String)>,
+    pub(super) backup: Option<Outcome>,
+    /// When a founder was last given a backup, and how that ended.
+    pub(super) delivery: Option<(Millis, Result<(), String>)>,
 }
 
 pub(super) struct Answer {
@@ -75,6 +79,8 @@ pub(super) struct Answer {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Task {
     RemoveMember(u64),
+    /// With their generation.
+    BindHolders(u32),
     ApplyAddons,
     Welcome(Name),
     Admit(Name),
@@ -187,6 +193,12 @@ impl Findings {
         self.results.get(task).is_some_and(|(_, result)| result.is_ok())
     }
 
+    /// By a survey that followed the last attempt to apply them.
+    pub(super) fn are_addons_outdated(&self) -> bool {
+        let applied_at = self.results.get(&Task::ApplyAddons).map_or(Millis(0), |(at, _)| *at);
+        self.survey_after(applied_at).is_some_and(|survey| survey.are_addons_outdated)
+    }
+
     pub(super) fn error_of(&self, task: &Task) -> Option<&String> {
         self.results.get(task)?.1.as_ref().err()
     }
@@ -253,6 +265,7 @@ impl Findings {
         let (strays, survey) = (&self.strays, self.answer.as_ref().map(|answer| &answer.survey));
         self.results.retain(|task, _| match task {
             Task::ApplyAddons => true,
+            Task::BindHolders(generation) => *generation == cluster.requests.holders_generation,
             Task::RemoveMember(id) => survey.is_none_or(|survey| survey.members.iter().any(|member| member.id == *id)),
             Task::Welcome(name) | Task::Admit(name) | Task::Drain(name) | Task::Forget(name) => {
                 names.contains(name) || strays.contains_key(task)

@@ -8,18 +8,24 @@
 //! continues where the last one stopped, and a late call of that one does only what is still wanted.
 
 mod actions;
+mod backups;
 mod duty;
 mod findings;
 pub(crate) mod parts;
 mod plan;
 mod port;
 mod progress;
+mod removal;
 mod status;
+mod token;
 
 pub use duty::GuestClusters;
-pub use parts::account_of_token;
-pub use port::{EtcdMember, GuestAccess, GuestAction, GuestPort, NodeConsole, Survey, SurveyedNode};
+pub use port::{
+    AddonAccess, BackupOrder, BootFacts, EtcdMember, GuestAccess, GuestAction, GuestPort, NodeConsole, Survey,
+    SurveyedNode,
+};
 pub use status::status;
+pub use token::{account_of_token, cluster_of_autoscaler};
 
 #[cfg(test)]
 mod tests;

@@ -4,19 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use berth_model::Actor;
 use berth_model::guest_cluster::{
-    API_PORT, CLUSTER_NAME_LABEL, GuestCluster, GuestNetworking, GuestNode, NODE_LABEL, NodePool, NodeStage,
+    API_PORT, AddonFile, CLUSTER_NAME_LABEL, GuestCluster, GuestNetworking, GuestNode, NODE_LABEL, NodePool, NodeStage,
     POOL_LABEL, PodNetwork, ROLE_LABEL,
 };
 use berth_model::network::{
-    AddressRequest, BalancedPort, HealthCheck, LoadBalancerSpec, Peer, PolicyRule, PolicySpec, PortRange, Protocol,
+    AddressRequest, BalancedPort, HealthCheck, LoadBalancerSpec, NetworkRules, Peer, PolicyRule, PolicySpec, PortRange,
+    Protocol,
 };
 use berth_model::placement::{
     Operator, Requirement, RuleStrength, Rules, Selector, Spread, TopologyKey, VmAffinity, WhenUnsatisfiable,
 };
+use berth_model::session::UserData;
 use berth_model::vm::{DnsPolicy, GuestDns, NicSpec};
-use berth_model::{Actor, Meta, Name, Timestamp, Uid, VmUid};
-use berth_state::Cluster;
+use berth_model::{Meta, Name, Timestamp, Uid, VmUid};
+use berth_state::{Body, Cluster, Command, Precondition};
 use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
 
 use super::port::GuestAccess;
@@ -24,12 +27,13 @@ use crate::admit::{BootDiskRequest, CreateVm, decrypt_secret};
 use crate::error::{Error, ErrorKind};
 use crate::ports::Seal;
 
-const TOKEN_PREFIX: &str = "berth-guest.";
 /// The ports that Kubernetes gives to Services, and to which their load balancers lead.
 const NODE_PORTS: (u16, u16) = (30_000, 32_767);
 const PRIVATE_SUBNETS: [&str; 4] = ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16"];
 /// Leaves room for the other terms of a policy.
 const MAX_POOL_SUBNETS: usize = 900;
+/// So many VMs with their user data fit into one entry of the log.
+pub(super) const MAX_BATCH_LENGTH: usize = 16;
 
 fn subnet(text: &str) -> IpNet {
     text.parse().expect("the subnets in this file are valid")
@@ -100,7 +104,7 @@ pub(crate) fn policy(view: &Cluster, cluster: &GuestCluster, controllers: &[Sock
         PolicyRule { peers: internet.to_vec(), ports: Vec::new() },
     ];
     egress.extend(networking.dns_servers.iter().map(|server| to(*server, &[Protocol::Tcp, Protocol::Udp], 53)));
-    if cluster.spec.addons.needs_account() {
+    if cluster.spec.calls_berth() {
         egress.extend(controllers.iter().map(|controller| to(controller.ip(), &[Protocol::Tcp], controller.port())));
     }
     let balanced = vec![
@@ -178,6 +182,7 @@ fn node_of(cluster: &GuestCluster, (pool, image): (&NodePool, &Name), vm: VmUid,
         waits_for: String::new(),
         has_failed: false,
         console: String::new(),
+        settings: cluster.spec.kubeadm.digest(pool.is_control_plane()),
     }
 }
 
@@ -264,18 +269,33 @@ pub(crate) fn open_access(view: &Cluster, cluster: &Arc<GuestCluster>, seal: &dy
     Ok(GuestAccess { cluster: Arc::clone(cluster), keys })
 }
 
-pub(super) fn new_token(cluster: &GuestCluster, random: [u128; 2]) -> String {
-    let (Meta { project, name, .. }, [first, second]) = (&cluster.meta, random);
-    format!("{TOKEN_PREFIX}{project}.{name}.{first:032x}{second:032x}")
+pub(super) fn open_files(
+    view: &Cluster,
+    cluster: &GuestCluster,
+    files: &[AddonFile],
+    seal: &dyn Seal,
+) -> Result<Vec<(Name, UserData)>, String> {
+    let open = |file: &AddonFile| decrypt_secret(view, &cluster.meta.project, file.secret.as_str(), seal);
+    files.iter().map(|file| Ok((file.name.clone(), open(file).map_err(|error| error.message)?))).collect()
 }
 
-/// The account of the guest cluster that has this token. It ends when the deletion of the cluster begins.
-pub fn account_of_token(view: &Cluster, seal: &dyn Seal, token: &str) -> Option<Actor> {
-    let mut parts = token.strip_prefix(TOKEN_PREFIX)?.split('.');
-    let (project, name) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-    let cluster = view.guest_cluster(&project, &name).filter(|cluster| !cluster.meta.is_deleting())?;
-    let own = decrypt_secret(view, &project, cluster.token_name().as_str(), seal).ok()?.0;
-    // Takes as long wherever they differ.
-    let difference = own.iter().zip(token.bytes()).fold(0, |sum, (own, given)| sum | (own ^ given));
-    (own.len() == token.len() && std::hint::black_box(difference) == 0).then(|| cluster.account())
+/// Where add-ons reach the controllers: at the relay of their gateway, as soon as every host has one.
+pub(super) fn way_to_controllers(
+    view: &Cluster,
+    cluster: &GuestCluster,
+    direct: Option<&[SocketAddr]>,
+) -> Vec<SocketAddr> {
+    let network = view.network_by_name(&cluster.meta.project, &cluster.network_name());
+    let relay = network.map(|network| SocketAddr::from((network.spec.gateway_v4(), NetworkRules::RELAY_PORT)));
+    direct.map_or_else(|| relay.into_iter().collect(), <[_]>::to_vec)
+}
+
+pub(super) fn key_of(cluster: &GuestCluster) -> (Name, Name, Precondition) {
+    let Meta { project, name, revision, .. } = &cluster.meta;
+    (project.clone(), name.clone(), Precondition { revision: Some(*revision) })
+}
+
+pub(super) fn transaction(bodies: Vec<Body>) -> Body {
+    let step = |body| Command { request: None, actor: Actor::leader(), body };
+    Body::Transaction { steps: bodies.into_iter().map(step).collect() }
 }

@@ -107,6 +107,8 @@ impl<'a> Facts<'a> {
             Some(format!("the cluster has the image {} now", spec.image))
         } else if node.template != pool.template {
             Some("its pool has other settings now".into())
+        } else if node.settings != spec.kubeadm.digest(node.is_control_plane()) {
+            Some("the cluster has other settings for kubeadm now".into())
         } else if node.is_outdated && vm_of(self.view, node).is_some_and(|vm| vm.spec.user_data.is_none()) {
             Some("it was adopted after a restore".into())
         } else {
@@ -158,7 +160,9 @@ impl<'a> Plan<'a> {
             return plan;
         }
         plan.record_survey();
+        plan.record_backup();
         plan.found_again();
+        plan.give_up_restoring_founder();
         let do_most_fail = facts.do_most_workers_fail();
         plan.give_up_nodes(do_most_fail);
         plan.continue_departures();
@@ -169,7 +173,9 @@ impl<'a> Plan<'a> {
         plan.remove_surplus();
         plan.admit_nodes();
         plan.add_nodes();
-        plan.observed.is_settled = plan.new_nodes.is_empty() && plan.is_settled();
+        plan.observed.is_settled = plan.new_nodes.is_empty()
+            && plan.is_settled()
+            && !facts.findings.survey().is_some_and(|survey| survey.are_addons_outdated);
         plan
     }
 
@@ -190,6 +196,10 @@ impl<'a> Plan<'a> {
         let Some(survey) = self.survey() else { return };
         if self.observed.identity.is_empty() {
             self.observed.identity.clone_from(&survey.identity);
+        }
+        let generation = self.facts.cluster.requests.holders_generation;
+        if findings.has_succeeded(&Task::BindHolders(generation)) {
+            self.observed.bound_holders = generation;
         }
         for node in self.nodes.iter_mut().filter(|node| node.stage < NodeStage::Deleting) {
             if node.stage == NodeStage::Joining && findings.has_succeeded(&Task::Welcome(node.name.clone())) {
@@ -245,6 +255,23 @@ impl<'a> Plan<'a> {
         self.observed.addons_applied_with.clear();
     }
 
+    /// It has nothing but the backup, so its successor loses nothing. Once it answers, clients may have written more.
+    fn give_up_restoring_founder(&mut self) {
+        let facts = self.facts;
+        let is_founding = |node: &&mut GuestNode| node.is_founder && node.stage == NodeStage::Joining;
+        let Some(founder) =
+            self.nodes.iter_mut().find(is_founding).filter(|_| facts.cluster.requests.restore.is_some())
+        else {
+            return;
+        };
+        let is_silent = facts.findings.survey().is_none() && !facts.cluster.observed.api_problem.is_empty();
+        let late = || facts.has_join_expired(founder).then(|| "the restored control plane has not come up".to_owned());
+        let reason = facts.loss(founder).map(str::to_owned).or_else(|| facts.difference(founder)).or_else(late);
+        if let Some(reason) = reason.filter(|_| is_silent) {
+            leave(founder, NodeStage::Deleting, &reason);
+        }
+    }
+
     /// Nodes that do not work leave without a drain, and before they have a successor.
     fn give_up_nodes(&mut self, do_most_fail: bool) {
         for position in 0..self.nodes.len() {
@@ -270,7 +297,9 @@ impl<'a> Plan<'a> {
         }
         if node.stage == NodeStage::Joining {
             // A control-plane node may be about to become a member.
-            let difference = facts.difference(node).filter(|_| !is_control_plane || node.has_failed);
+            let difference = facts
+                .difference(node)
+                .filter(|_| !is_control_plane || node.has_failed || survey.votes(facts.view, node));
             return loss
                 .or(difference)
                 .or_else(|| facts.has_join_expired(node).then(|| "it has not joined in time".into()));
@@ -400,8 +429,8 @@ impl<'a> Plan<'a> {
             let image = if pool.is_control_plane() { &cluster.spec.image } else { facts.control_plane_image() };
             NewNode { pool, image, is_founder: false }
         };
-        let mut needs_founder = self.observed.identity.is_empty()
-            && !self.observed.has_been_ready
+        let is_new = self.observed.identity.is_empty() && !self.observed.has_been_ready;
+        let mut needs_founder = (is_new || cluster.requests.restore.is_some())
             && self.nodes.iter().all(|node| !node.is_founder || node.stage == NodeStage::Deleting);
         // The load balancer must not lead to two clusters.
         if needs_founder
@@ -427,7 +456,7 @@ impl<'a> Plan<'a> {
             .pools()
             .find(|pool| self.staying(&pool.name).any(|node| self.outdated.contains_key(&node.name)));
         let next = next.filter(|pool| self.staying(&pool.name).all(|node| node.stage == NodeStage::Joined));
-        self.new_nodes.extend(next.map(new_node));
+        self.new_nodes.extend(next.filter(|_| !facts.does_upgrade_wait()).map(new_node));
     }
 
     /// Whether it is deleted but for its VM, whose host is away.

@@ -4,8 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use berth_model::guest_cluster::{GuestCluster, GuestNode};
+use berth_model::guest_cluster::{EtcdBackup, GuestCluster, GuestNode};
 use berth_model::session::UserData;
+use berth_model::storage::Retention;
 use berth_model::vm::Vm;
 use berth_model::{Name, Timestamp};
 
@@ -17,10 +18,10 @@ pub trait GuestPort: Send + Sync + 'static {
     fn make_keys(&self, cluster: &GuestCluster, now: Timestamp) -> Result<Vec<u8>, String>;
 
     /// The founder runs `kubeadm init`, unless an API server answers at the cluster's address. Any other node tries to join until
-    /// it is [admitted](GuestAction::Admit). `mtu` is that of the cluster's network.
-    fn user_data(&self, access: &GuestAccess, node: &GuestNode, mtu: u16) -> Result<Vec<u8>, String>;
+    /// it is [admitted](GuestAction::Admit).
+    fn user_data(&self, access: &GuestAccess, node: &GuestNode, facts: &BootFacts) -> Result<Vec<u8>, String>;
 
-    /// Where guests reach Berth's Kubernetes API, in ascending order.
+    /// The addresses of the controllers' API, in ascending order.
     fn controller_endpoints(&self) -> Vec<SocketAddr>;
 
     /// Asks the API server and the member of etcd in the VM `server`. Fails if etcd has no majority.
@@ -30,6 +31,45 @@ pub trait GuestPort: Send + Sync + 'static {
     async fn act(&self, access: &GuestAccess, server: &Vm, action: &GuestAction) -> Result<(), String>;
 
     async fn read_console(&self, vm: &Vm) -> Result<NodeConsole, String>;
+
+    /// Stores a snapshot of the member of etcd in the VM `server`, and then removes what retention does not keep.
+    async fn back_up(&self, access: &GuestAccess, server: &Vm, order: &BackupOrder) -> Result<EtcdBackup, String>;
+
+    /// Gives a backup to a founder that waits for it.
+    async fn deliver(&self, access: &GuestAccess, founder: &Vm, backup: &EtcdBackup) -> Result<(), String>;
+}
+
+/// What the user data of a node needs beside the stored cluster.
+#[derive(Clone, Debug, Default)]
+pub struct BootFacts {
+    /// Of the cluster's network.
+    pub mtu: u16,
+    /// The files of the control plane.
+    pub files: Vec<(Name, UserData)>,
+    /// See [`Survey::oldest_etcd`].
+    pub oldest_etcd: Option<[u32; 3]>,
+}
+
+#[derive(Clone, Debug)]
+pub struct BackupOrder {
+    pub pool: Name,
+    pub saved_at: Timestamp,
+    /// Of Kubernetes on the oldest control-plane node.
+    pub version: String,
+    pub is_before_upgrade: bool,
+    /// None while the time is not settled (invariant: A wrong clock deletes nothing).
+    pub retention: Option<Retention>,
+}
+
+/// How add-ons reach Berth, and prove who they are.
+#[derive(Clone, Debug)]
+pub struct AddonAccess {
+    /// In ascending order.
+    pub endpoints: Vec<SocketAddr>,
+    /// Bearer token of the cluster's account at Berth's Kubernetes API.
+    pub token: UserData,
+    /// For the certificate of the autoscaler.
+    pub autoscaler_name: String,
 }
 
 /// A guest cluster with its keys.
@@ -48,6 +88,10 @@ pub struct Survey {
     pub members: Vec<EtcdMember>,
     /// The built-in add-ons that do not work yet, each as a clause.
     pub unready_addons: Vec<String>,
+    /// Whether one of them was deleted, or CoreDNS or kube-proxy are behind the control plane.
+    pub are_addons_outdated: bool,
+    /// The lowest version among the members that have answered.
+    pub oldest_etcd: Option<[u32; 3]>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -81,19 +125,18 @@ pub enum GuestAction {
     Admit(Box<GuestNode>),
     /// A node is ready and its kubeadm has ended: give its Node the labels and taints of its template, and end its token.
     Welcome(Box<GuestNode>),
-    /// Cordon a node and evict its pods. Complete when only those of DaemonSets and static ones are left, or there is no such Node.
+    /// Cordon a node and evict its pods. Complete when only those of DaemonSets and static ones are left and the volumes of
+    /// the others are detached, or there is no such Node.
     Drain(Name),
-    /// Remove a member from etcd, if it is one.
+    /// Remove a member from etcd, if it is one. If it leads, it hands that over first.
     RemoveMember(u64),
     /// The VM of a node is deleted: delete its Node and its token, if they exist.
     Forget(Name),
     /// Apply the built-in add-ons of the spec and these files. Occurs as soon as the API server answers, after a change of the
-    /// add-ons or of the controllers, and when all control-plane nodes have a new image.
-    ApplyAddons {
-        files: Vec<(Name, UserData)>,
-        /// Bearer token of the cluster's account at Berth's Kubernetes API.
-        token: UserData,
-    },
+    /// add-ons or of their access, when all control-plane nodes have a new image, and when a survey finds them outdated.
+    ApplyAddons { files: Vec<(Name, UserData)>, access: AddonAccess },
+    /// Make exactly the holders of kubeconfigs administrators. Occurs when they change, and after a restore.
+    BindHolders,
 }
 
 /// What a node that has not joined says on its console.
@@ -112,6 +155,9 @@ impl NodeConsole {
     /// 0.3 has created use the same words.
     pub const STEPS_AFTER_KUBEADM: [&str; 2] =
         ["installing CoreDNS and kube-proxy", "waiting for the kubelet to be ready"];
+
+    /// What a founder announces when it takes the backup from which it is restored.
+    pub const STEP_BEFORE_RESTORE: &str = "waiting for the backup of etcd";
 
     pub fn has_kubeadm_ended(&self) -> bool {
         // The kernel may write into the same line.

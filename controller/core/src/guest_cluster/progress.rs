@@ -6,6 +6,7 @@ use berth_model::guest_cluster::{GuestNode, NodeStage};
 
 use super::findings::Task;
 use super::plan::{Facts, Plan};
+use super::port::NodeConsole;
 
 /// Guests choose some of these texts.
 const MAX_CLAUSE_CHARS: usize = 400;
@@ -37,7 +38,7 @@ impl Plan<'_> {
         self.describe_addons(addons_key);
         let mut consoles = 0;
         for node in &mut self.nodes {
-            describe_node(facts, node, !self.observed.identity.is_empty());
+            describe_node(facts, node, !self.observed.identity.is_empty() && cluster.requests.restore.is_none());
             consoles += usize::from(!node.console.is_empty());
             if consoles > MAX_CONSOLES {
                 node.console.clear();
@@ -70,7 +71,8 @@ impl Plan<'_> {
             observed.addons_wait_for =
                 findings.error_of(&Task::ApplyAddons).map(|error| clause(error)).unwrap_or_default();
         } else if let Some(survey) = findings.survey() {
-            observed.addons_wait_for = clause(&survey.unready_addons.join("; "));
+            let refusal = findings.error_of(&Task::ApplyAddons).filter(|_| survey.are_addons_outdated);
+            observed.addons_wait_for = clause(&refusal.cloned().unwrap_or_else(|| survey.unready_addons.join("; ")));
         }
     }
 }
@@ -110,6 +112,12 @@ fn describe_node(facts: Facts<'_>, node: &mut GuestNode, has_api: bool) {
             } else {
                 "its user data has not begun to run: it boots slowly, or its image lacks cloud-init and kubeadm".into()
             }
+        }
+        (NodeStage::Joining, Some(console))
+            if console.step.starts_with(NodeConsole::STEP_BEFORE_RESTORE)
+                && let Some((_, Err(problem))) = &findings.delivery =>
+        {
+            format!("it cannot get the backup: {problem}")
         }
         (NodeStage::Waiting, _) if !has_api => "it waits for the API server".into(),
         (NodeStage::Waiting, _) => "it waits until all members of etcd work, and none is joining".into(),

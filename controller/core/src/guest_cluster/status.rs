@@ -25,7 +25,8 @@ pub fn status(view: &Cluster, cluster: &GuestCluster, shows_consoles: bool) -> G
     let observed = &cluster.observed;
     let is_seen = observed.generation == cluster.meta.generation;
     let failed = nodes.iter().find(|node| is_seen && node.has_failed);
-    let is_degraded = !observed.api_problem.is_empty()
+    let is_degraded = !observed.api_problem.is_empty() && cluster.requests.restore.is_none()
+        || !observed.backups.problem.is_empty()
         || statuses.iter().any(|node| node.stage == NodeStage::Joined && !node.is_ready);
     let phase = if cluster.meta.is_deleting() {
         GuestClusterPhase::Deleting
@@ -33,7 +34,9 @@ pub fn status(view: &Cluster, cluster: &GuestCluster, shows_consoles: bool) -> G
         GuestClusterPhase::Failed
     } else if !observed.has_been_ready {
         GuestClusterPhase::Creating
-    } else if !is_degraded && (!is_seen || !observed.is_settled || observed.addons_applied_with.is_empty()) {
+    } else if !is_degraded
+        && (!is_seen || !observed.is_settled || observed.addons_applied_with.is_empty() || has_requests(cluster))
+    {
         GuestClusterPhase::Updating
     } else if is_degraded || steps.iter().any(|step| !step.is_done) {
         GuestClusterPhase::Degraded
@@ -55,10 +58,23 @@ pub fn status(view: &Cluster, cluster: &GuestCluster, shows_consoles: bool) -> G
 
 const NETWORK_STEP: &str = "network";
 
+fn has_requests(cluster: &GuestCluster) -> bool {
+    cluster.requests.restore.is_some() || !cluster.are_holders_bound() || is_backup_awaited(cluster)
+}
+
+/// The first one in a pool shows that the pool works.
+fn is_backup_awaited(cluster: &GuestCluster) -> bool {
+    let backups = &cluster.observed.backups;
+    cluster.spec.etcd_backups.as_ref().is_some_and(|spec| {
+        backups.answered != cluster.requests.backups || backups.last.as_ref().is_none_or(|last| last.pool != spec.pool)
+    })
+}
+
 /// By what the leader has stored.
 pub(super) fn is_as_specified(cluster: &GuestCluster) -> bool {
     let observed = &cluster.observed;
     observed.is_settled
+        && cluster.are_holders_bound()
         && !observed.addons_applied_with.is_empty()
         && observed.addons_wait_for.is_empty()
         && cluster.nodes.iter().all(|node| node.is_ready || node.stage == NodeStage::Deleting)
@@ -111,7 +127,10 @@ fn steps(view: &Cluster, cluster: &GuestCluster, nodes: &[NodeStatus]) -> Vec<Gu
     let network = GuestStep { name: NETWORK_STEP, is_done: waiting.is_none(), message: waiting.unwrap_or_default() };
 
     let mut control_plane = pool_step("control plane", cluster, nodes, true);
-    if !observed.api_problem.is_empty() && !observed.identity.is_empty() {
+    if let Some(backup) = &cluster.requests.restore {
+        control_plane.message =
+            format!("it is restored from the backup of {}; {}", backup.saved_at, control_plane.message);
+    } else if !observed.api_problem.is_empty() && !observed.identity.is_empty() {
         control_plane.is_done = false;
         control_plane.message = format!("the API server does not answer: {}", observed.api_problem);
     }
@@ -122,7 +141,21 @@ fn steps(view: &Cluster, cluster: &GuestCluster, nodes: &[NodeStatus]) -> Vec<Gu
         (text, _) => text,
     };
     let addons = GuestStep { name: "add-ons", is_done: message.is_empty(), message: message.into() };
-    vec![network, control_plane, pool_step("workers", cluster, nodes, false), addons]
+    let mut steps = vec![network, control_plane, pool_step("workers", cluster, nodes, false), addons];
+    let open = |name, message: &str| GuestStep { name, is_done: false, message: message.into() };
+    if !cluster.are_holders_bound() {
+        steps.push(open("kubeconfigs", "the API server has not learnt their holders yet"));
+    }
+    // An upgrade waits for it, so only a silent API server is named before it.
+    if !observed.backups.problem.is_empty() {
+        steps.insert(
+            if observed.api_problem.is_empty() { 1 } else { steps.len() },
+            open("backups", &format!("the last one has failed: {}", observed.backups.problem)),
+        );
+    } else if is_backup_awaited(cluster) {
+        steps.push(open("backups", "one is due"));
+    }
+    steps
 }
 
 fn pool_step(name: &'static str, cluster: &GuestCluster, statuses: &[NodeStatus], is_control_plane: bool) -> GuestStep {
@@ -136,6 +169,7 @@ fn pool_step(name: &'static str, cluster: &GuestCluster, statuses: &[NodeStatus]
         cluster.nodes.iter().find(|node| node.name == status.name).is_some_and(|node| {
             node.is_outdated
                 || node.image != spec.image
+                || node.settings != spec.kubeadm.digest(node.is_control_plane())
                 || spec.pool(&node.pool).is_none_or(|pool| pool.template != node.template)
         })
     };

@@ -1,15 +1,19 @@
 //! Changes of several objects that succeed or fail together.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use berth_model::{Actor, Revision, Timestamp};
+use berth_model::{Actor, Millis, RequestId, Revision, Timestamp};
 use berth_state::apply::apply;
-use berth_state::{Batch, Body, Cluster, Command};
+use berth_state::{Batch, Body, Cluster, Command, CommandAnswer};
 
 use super::Control;
 use crate::error::Error;
-use crate::ports::{Environment, Seal};
-use crate::reconcile;
+use crate::ports::{ConsensusError, Environment, Seal};
+
+const REPEAT_INTERVAL: Duration = Duration::from_millis(200);
+/// Several elections, and less than the 30 seconds that clients of Kubernetes usually wait.
+const REPEAT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Commands that were applied to a copy of the state. Each is admitted against the result of those before it. A draft
 /// that is not committed is a dry run.
@@ -89,11 +93,36 @@ impl Control {
     /// Executes all commands of a draft, and returns a view that includes them. None: the state has changed so that one
     /// of them was rejected, and nothing was executed.
     pub async fn commit(&self, draft: &mut Draft) -> Result<Option<Arc<Cluster>>, Error> {
-        let batch = reconcile::build_leader_batch(vec![draft.take_transaction()], self.environment.now());
-        match self.consensus.propose(&batch).await?.pop().filter(|answer| answer.result.is_ok()) {
+        let now = self.environment.now();
+        // The cache refuses IDs that are not younger than the last one that it has dropped.
+        let id_time = now.max(draft.view.idempotency_cache.horizon().plus(Millis(1)));
+        // Nobody else has this ID, so its body needs no hash.
+        let request = Some((RequestId::from_parts(id_time, self.environment.random()), [0; 32]));
+        let command = Command { request, actor: Actor::leader(), body: draft.take_transaction() };
+        let batch = Batch { proposed_at: now, commands: vec![command] };
+        match self.propose_until_known(&batch).await?.pop().filter(|answer| answer.result.is_ok()) {
             Some(answer) => Ok(Some(self.wait_until_applied(answer).await?.view)),
             None => Ok(None),
         }
+    }
+
+    /// Clients of Kubernetes have no request IDs, so they cannot repeat a write whose answer was lost with the leader. The
+    /// next leader executes it, or answers with what its predecessor did (invariant: Idempotent requests).
+    async fn propose_until_known(&self, batch: &Batch) -> Result<Vec<CommandAnswer>, ConsensusError> {
+        let first = self.consensus.propose(batch).await;
+        if !matches!(first, Err(ConsensusError::OutcomeUnknown(_))) {
+            return first;
+        }
+        let repeat = async {
+            loop {
+                tokio::time::sleep(REPEAT_INTERVAL).await;
+                if let Ok(answers) = self.consensus.propose(batch).await {
+                    return answers;
+                }
+            }
+        };
+        // Any later error says nothing about the first attempt.
+        tokio::time::timeout(REPEAT_TIMEOUT, repeat).await.map_or(first, Ok)
     }
 
     pub fn seal(&self) -> &dyn Seal {

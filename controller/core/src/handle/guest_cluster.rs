@@ -1,15 +1,23 @@
 //! Changes to guest clusters. Each is tried on a copy of the state, with the VMs that the leader would then create, so that a
 //! lack of room or quota is a refusal.
 
-use berth_model::Actor;
+use std::sync::Arc;
+
 use berth_model::access::Right;
-use berth_model::guest_cluster::{GuestCluster, NodePool, NodeStage};
+use berth_model::guest_cluster::{
+    EtcdBackup, GuestCluster, GuestClusterSpec, GuestRequest, NodePool, NodeStage, parse_version,
+};
+use berth_model::host::Host;
+use berth_model::storage::{BackupAction, BackupCall, EtcdAction};
+use berth_model::{Actor, Name, Uid};
 use berth_planner::PlannerIndex;
 use berth_state::apply::apply;
 use berth_state::{Batch, Body, Cluster, Command, Rejection};
 
 use super::{Answer, Caller, Control, RequiredRight, all_or_none};
+use crate::admit::fields::truncated;
 use crate::admit::guest_cluster::{self as admission, Surroundings};
+use crate::admit::guest_settings::backup_pool;
 use crate::admit::{GuestClusterRequest, Target, find_guest_cluster};
 use crate::error::{Error, ErrorKind};
 use crate::guest_cluster::{GuestAccess, parts};
@@ -75,6 +83,144 @@ impl Control {
         self.propose_change(caller, right, |view| admission::delete(view, target)).await
     }
 
+    /// Makes the caller a holder of kubeconfigs, unless it is one.
+    pub async fn add_kubeconfig_holder(&self, caller: &Caller, target: &Target) -> Result<Answer, Error> {
+        let id = format!("{:032x}", self.environment.random());
+        let request = GuestRequest::AddHolder { holder: caller.actor.name.clone(), id };
+        self.send_guest_request(caller, target, Right::SecretReveal, |_| Ok(request.clone())).await
+    }
+
+    /// `holders` is none for all.
+    pub async fn revoke_guest_credentials(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        holders: Option<&[String]>,
+        token: bool,
+    ) -> Result<Answer, Error> {
+        self.send_guest_request(caller, target, Right::VmCreate, |cluster| {
+            let known = &cluster.requests.holders;
+            if let Some(name) = holders.into_iter().flatten().find(|name| !known.contains_key(*name)) {
+                let message = format!("the account {:?} has no kubeconfig that can be revoked", truncated(name));
+                return Err(
+                    Error::new(ErrorKind::NotFound, "BE-2002", message).hint("'berth kube show' lists the holders")
+                );
+            }
+            Ok(GuestRequest::Revoke {
+                holders: holders.map_or_else(|| known.keys().cloned().collect(), <[_]>::to_vec),
+                token,
+            })
+        })
+        .await
+    }
+
+    /// Returns when the backup is requested.
+    pub async fn back_up_guest_cluster(&self, caller: &Caller, target: &Target) -> Result<Answer, Error> {
+        self.send_guest_request(caller, target, Right::VmCreate, |cluster| {
+            if cluster.spec.etcd_backups.is_none() {
+                return Err(no_backup_pool(cluster));
+            }
+            if !cluster.observed.has_been_ready
+                || !cluster.observed.api_problem.is_empty()
+                || cluster.requests.restore.is_some()
+            {
+                let reason = format!("the control plane of guest cluster {:?} does not work", cluster.meta.name);
+                return Err(Error::from(Rejection::GuestClusterRefused { reason })
+                    .hint("'berth kube show' shows what it waits for"));
+            }
+            Ok(GuestRequest::BackUp)
+        })
+        .await
+    }
+
+    /// Gives up the control plane, so the caller must have read the whole backup.
+    pub async fn restore_guest_cluster(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        uid: Uid,
+        backup: &EtcdBackup,
+    ) -> Result<Answer, Error> {
+        self.send_guest_request(caller, target, Right::VmCreate, |cluster| {
+            if cluster.meta.uid != uid {
+                return Err(
+                    Rejection::GuestClusterRefused { reason: "the backup is of another guest cluster".into() }.into()
+                );
+            }
+            let mut of_image = cluster.nodes.iter().filter(|node| node.image == cluster.spec.image);
+            let minors = of_image.find_map(|node| parse_version(&node.version)).zip(parse_version(&backup.version));
+            if let Some(([_, image, _], [_, saved, _])) = minors
+                && !(saved..=saved.saturating_add(1)).contains(&image)
+            {
+                let reason = format!(
+                    "the backup is of Kubernetes 1.{saved}, and the image {} has 1.{image}",
+                    cluster.spec.image
+                );
+                return Err(Error::from(Rejection::GuestClusterRefused { reason })
+                    .hint("first name an image of that version or the next with 'berth kube upgrade --no-wait'"));
+            }
+            Ok(GuestRequest::Restore(backup.clone()))
+        })
+        .await
+    }
+
+    /// The pool in which to look for backups of etcd; by default the one that gets them, or got the last.
+    pub fn etcd_backup_pool(view: &Cluster, cluster: &GuestCluster, named: &str) -> Result<Name, Error> {
+        let own = cluster.spec.etcd_backups.as_ref().map(|backups| &backups.pool);
+        let own = own.or_else(|| Some(&cluster.observed.backups.last.as_ref()?.pool)).map(Name::as_str);
+        let name = Some(named).filter(|named| !named.is_empty()).or(own).ok_or_else(|| no_backup_pool(cluster))?;
+        Ok(backup_pool(view, name)?.meta.name.clone())
+    }
+
+    /// The call, and the hosts that can execute it.
+    pub fn etcd_backup_call(
+        &self,
+        pool: &Name,
+        cluster: Uid,
+        action: EtcdAction,
+    ) -> Result<(BackupCall, Vec<Arc<Host>>), Error> {
+        let view = self.applied_state();
+        let hosts = crate::backups::hosts_of(&view, backup_pool(&view, pool.as_str())?)
+            .filter_map(|host| view.hosts.get(&host));
+        let hosts = hosts.filter(|host| host.inventory.has_release_0_4()).cloned().collect();
+        Ok((crate::backups::call(&view, &*self.seal, pool, BackupAction::Etcd(cluster, action))?, hosts))
+    }
+
+    /// For the autoscaler, which has no account: adds nodes to a pool, or takes back those that are not created yet.
+    pub async fn resize_scaling_pool(&self, target: &Target, pool: &str, change: i32) -> Result<Answer, Error> {
+        self.change_guest_cluster(&autoscaler(), target, |view, _| {
+            let cluster = find_guest_cluster(view, target)?;
+            let count = admission::count_of_scaling_pool(cluster, pool)?.saturating_add_signed(change);
+            let created =
+                cluster.nodes.iter().filter(|node| node.pool.as_str() == pool && node.stage <= NodeStage::Joined);
+            if change < 0 && created.count() > count as usize {
+                let reason = format!("the pool {pool} has more than {count} nodes already");
+                return Err(Rejection::GuestClusterRefused { reason }.into());
+            }
+            admission::scale(view, target, pool, count)
+        })
+        .await
+    }
+
+    pub async fn remove_scaling_nodes(&self, target: &Target, pool: &str, nodes: &[String]) -> Result<Answer, Error> {
+        self.change_guest_cluster(&autoscaler(), target, |view, _| admission::remove_nodes(view, target, pool, nodes))
+            .await
+    }
+
+    async fn send_guest_request(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        right: Right,
+        request_for: impl Fn(&GuestCluster) -> Result<GuestRequest, Error>,
+    ) -> Result<Answer, Error> {
+        self.propose_change(caller, RequiredRight::InProject(right, &target.project), |view| {
+            let cluster = find_guest_cluster(view, target)?;
+            Ok(admission::request_command(cluster, target, request_for(cluster)?))
+        })
+        .await
+    }
+
     /// Its keys, from which a kubeconfig is made.
     pub fn guest_cluster_access(&self, view: &Cluster, actor: &Actor, target: &Target) -> Result<GuestAccess, Error> {
         RequiredRight::InProject(Right::SecretReveal, &target.project).check(view, actor)?;
@@ -133,8 +279,10 @@ impl Control {
                     self.try_node(&mut trial, &mut index, &mut cluster, pool, &what)?;
                 }
             }
-            let is_other = before
-                .is_some_and(|before| (&before.image, &before.ssh_keys) != (&spec.image, &spec.ssh_keys))
+            let making = |spec: &GuestClusterSpec| {
+                (spec.image.clone(), spec.ssh_keys.clone(), spec.kubeadm.digest(pool.is_control_plane()))
+            };
+            let is_other = before.is_some_and(|before| making(before) != making(&spec))
                 || earlier.is_some_and(|earlier| earlier.template != pool.template);
             replaced.extend((is_other && is_in_use && count <= pool.count as usize).then_some(pool));
         }
@@ -191,4 +339,14 @@ impl Control {
         cluster.nodes.push(node);
         Ok(())
     }
+}
+
+fn autoscaler() -> Caller {
+    Caller { actor: Actor::leader(), request: None }
+}
+
+fn no_backup_pool(cluster: &GuestCluster) -> Error {
+    let name = &cluster.meta.name;
+    Error::from(Rejection::GuestClusterRefused { reason: format!("guest cluster {name:?} has no pool for backups") })
+        .hint(format!("give it one with 'berth kube update {name} --backup-pool POOL'"))
 }

@@ -157,6 +157,17 @@ async fn lost_answer_is_unknown_until_retried() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn draft_gets_its_result_after_a_lost_answer() {
+    let member = Member::new();
+    let mut draft = member.cluster_handle.draft(&member.cluster_handle.applied_state());
+    let vm = create_vm_command(1, berth_model::testing::vm_spec(1, berth_model::Bytes::mib(64)));
+    draft.push(&caller_without_request_id().actor, vm).unwrap();
+    member.set_next_result(NextResult::AnswerLost);
+    let view = member.cluster_handle.commit(&mut draft).await.unwrap();
+    assert!(view.is_some_and(|view| view.vms.contains_key(&vm_uid(1))), "a second execution would be rejected");
+}
+
+#[tokio::test(start_paused = true)]
 async fn consensus_errors_are_returned() {
     let member = Member::new();
     let table = [

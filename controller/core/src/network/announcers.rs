@@ -13,6 +13,7 @@ use berth_state::{Cluster, Precondition};
 
 use super::NeededAddresses;
 use super::compile::{is_running, nic_in};
+use super::serving::is_unhealthy;
 
 pub(super) fn decide(view: &Cluster, needed: &NeededAddresses<'_>) -> Vec<NetworkCommand> {
     let mut counts: BTreeMap<HostUid, u32> = BTreeMap::new();
@@ -87,12 +88,21 @@ fn choose_host(
     };
     let healthy = current.filter(|host| is_able(host)).map(|host| host.uid());
     let network = view.network_by_name(&object.meta.project, &spec.network)?;
-    let serves = |host| view.vms_on(host).any(|vm| endpoint_address(view, network, spec, vm).is_some());
+    // A host of release 0.3 checks only its own endpoints, so nothing says that the others are better.
+    let knows_health = current.is_some_and(|host| host.inventory.has_release_0_4());
+    let works = |address: IpAddr| !knows_health || !is_unhealthy(object, address);
+    let serves = |host| view.vms_on(host).any(|vm| endpoint_address(view, network, spec, vm).is_some_and(works));
     if healthy.is_some_and(|host| !spec.preserves_clients || serves(host)) {
         return healthy;
     }
+    let mut all = endpoints_of(view, object);
+    if all.keys().copied().any(works) {
+        all.retain(|address, _| works(*address));
+    } else if healthy.is_some_and(|host| all.values().flatten().any(|vm| host_of(vm) == Some(host))) {
+        return healthy;
+    }
     let mut endpoints: BTreeMap<HostUid, u32> = BTreeMap::new();
-    for host in endpoints_of(view, object).into_values().filter_map(|vm| host_of(vm?)) {
+    for host in all.into_values().filter_map(|vm| host_of(vm?)) {
         *endpoints.entry(host).or_default() += 1;
     }
     let rank = |host: &Host| {

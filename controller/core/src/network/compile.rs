@@ -96,6 +96,9 @@ pub(super) fn compile(view: &Cluster, network: &Network) -> (NetworkRules, Group
             NetworkObjectSpec::AddressPool(_) => {}
         }
     }
+    // A guest cluster has the name of its network, and its policy changes whenever this does.
+    let guest_cluster = view.guest_cluster(&network.meta.project, &network.meta.name);
+    rules.has_relay = guest_cluster.is_some_and(|cluster| cluster.spec.calls_berth());
     if !rules.policies.is_empty() && !rules.announcements.is_empty() {
         let clients = clients_on_announcers(view, network, &rules.announcements);
         for rule in rules.policies.iter_mut().flat_map(|policy| policy.ingress.iter_mut().flatten()) {

@@ -89,7 +89,14 @@ pub(super) fn used_endpoints<'a>(
     if spec.preserves_clients {
         let announcer = object.assignment.as_ref().and_then(|assignment| assignment.host);
         let is_local = |vm: &Vm| vm.assignment.as_ref().is_some_and(|assignment| Some(assignment.host) == announcer);
-        endpoints.retain(|(_, vm)| vm.is_some_and(is_local));
+        let is_checked = spec.health_check.is_some()
+            && announcer.and_then(|host| view.hosts.get(&host)).is_some_and(|host| host.inventory.has_release_0_4());
+        let works = |(address, _): &&Endpoint<'a>| is_checked && !is_unhealthy(object, *address);
+        let mut working = endpoints.iter().filter(works).peekable();
+        // Endpoints on other hosts stand in while only they work.
+        if working.peek().is_none() || working.any(|(_, vm)| vm.is_some_and(is_local)) {
+            endpoints.retain(|(_, vm)| vm.is_some_and(is_local));
+        }
     }
     if endpoints.is_empty() {
         return Err("it preserves clients, and no endpoint is on the host that announces it".into());

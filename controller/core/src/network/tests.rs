@@ -317,6 +317,28 @@ fn balancer_that_preserves_clients_follows_its_vms() {
 }
 
 #[test]
+fn balancer_that_preserves_clients_goes_where_its_check_passes() {
+    let mut leader = Leader::with_apps(["web", "web"]);
+    for host in 1..=3 {
+        let known = Inventory::clone(&leader.world.cluster.hosts[&host_uid(host.into())].inventory);
+        let inventory = Some(Inventory { versions: vec![Inventory::daemon_version("0.4.0")], ..known });
+        leader.world.apply_ok(report_host_command(host, Report { number: 2, inventory, ..Report::default() }));
+    }
+    let health_check = Some(HealthCheck { port: 80, http_path: None, is_https: false });
+    let spec = LoadBalancerSpec { preserves_clients: true, health_check, ..balancer("web") };
+    leader.create("web", NetworkObjectSpec::LoadBalancer(spec));
+    let first = leader.announcer("web").unwrap();
+    leader.confirm(&leader.world.cluster.hosts[&first].meta.name.to_string());
+    let failing = leader.world.cluster.vms_on(first).next().unwrap().nics[0].address.v4;
+    for report in leader.reports.values_mut().flat_map(|report| report.announcements.values_mut()) {
+        report.unhealthy_endpoints = vec![failing.into()];
+    }
+    leader.settle();
+    let next = leader.announcer("web").unwrap();
+    assert!(next != first && leader.world.cluster.vms_on(next).next().is_some());
+}
+
+#[test]
 fn external_address_is_ready_on_the_host_of_its_vm() {
     let mut leader = Leader::with_apps(["web"]);
     leader.world.apply_ok(create_object("own", external_address(vm_uid(1))));

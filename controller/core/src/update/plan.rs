@@ -167,7 +167,9 @@ impl RolloutPlan {
         let (mut budgets, mut staying, mut stopping) = (BudgetTally::new(view), BTreeMap::new(), BTreeMap::new());
         for vm in hosts().flat_map(|host| view.vms_that_need(host)) {
             let ways = permitted_evacuations(vm);
-            let obstacle = if ways.contains(&Evacuation::LiveMigration) {
+            let migrates_later =
+                ways.contains(&Evacuation::TellOwner) && view.mobility_spec().migrate_external_after.is_some();
+            let obstacle = if ways.contains(&Evacuation::LiveMigration) || migrates_later {
                 find_obstacle(view, vm).filter(|obstacle| !obstacle.is_temporary).map(|obstacle| obstacle.reason)
             } else {
                 Some("its eviction strategy allows no migration".into())

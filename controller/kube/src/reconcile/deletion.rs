@@ -26,6 +26,15 @@ use crate::wire::request::Target;
 
 pub(crate) const FOREGROUND: &str = "foregroundDeletion";
 pub(crate) const ORPHAN: &str = "orphan";
+/// Objects that were exported from KubeVirt have these. Berth does the work of the controllers that would remove them.
+const FINALIZERS_OF_KUBEVIRT: [&str; 6] = [
+    "kubevirt.io/virtualMachineControllerFinalize",
+    "kubevirt.io/foregroundDeleteVirtualMachine",
+    "foregroundDeleteVirtualMachine",
+    "kubevirt.io/migrationJobFinalize",
+    "cdi.kubevirt.io/dataVolumeFinalizer",
+    "kubernetes.io/pvc-protection",
+];
 const WAITING: &str = "Terminating";
 /// How many other objects one transaction changes, and how large they may be, so that it fits into a log entry.
 const MAX_BATCH_LENGTH: usize = 50;
@@ -139,7 +148,9 @@ pub(super) fn finish(draft: &mut Draft, stored: &KubeObject, progress: &mut Kube
     if stored.kind == KubeKind::Migration {
         cancel_migration(draft, stored)?;
     }
-    if stored.meta.finalizers.iter().any(|finalizer| ![FOREGROUND, ORPHAN].contains(&finalizer.as_str())) {
+    let is_own =
+        |finalizer: &str| [FOREGROUND, ORPHAN].contains(&finalizer) || FINALIZERS_OF_KUBEVIRT.contains(&finalizer);
+    if !stored.meta.finalizers.iter().all(|finalizer| is_own(finalizer)) {
         return Ok(());
     }
     let is_orphaning = has_finalizer(stored, ORPHAN);

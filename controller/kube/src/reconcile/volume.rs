@@ -45,7 +45,7 @@ pub(super) fn ready(view: &Cluster, project: &Name, name: &str) -> Step<Arc<Volu
             return Err(Blocked::Waiting(reason, format!("it waits for volume {name}: {message}")));
         }
     }
-    let volume = name.parse().ok().and_then(|name| view.volume_by_name(project, &name));
+    let volume = Name::subdomain(name).ok().and_then(|name| view.volume_by_name(project, &name));
     volume.cloned().ok_or_else(|| {
         Blocked::Waiting(CLAIM_NOT_FOUND, format!("there is no PersistentVolumeClaim {name:?} in namespace {project}"))
     })
@@ -134,12 +134,19 @@ fn request(draft: &mut Draft, stored: &KubeObject, object: &Value) -> Step<Creat
         Content::Upload => request.image = upload::image(draft, stored, size)?,
         Content::Copy { namespace: Some(other), name } if other != *project => {
             draft.view().authorise(&stored.author, Right::VolumeUse, Some(&other))?;
-            check_modes(draft.view(), None)?;
-            let reason = "a volume of another namespace can be copied only while it is an unused copy of an image, in a pool that is not shared";
             let original = ready(draft.view(), &other, name.as_str())?;
-            request.image =
-                unchanged_image(draft.view(), &original).ok_or_else(|| Status::invalid("spec.source.pvc", reason))?;
-            request.image_project = Some(other);
+            if let Some(image) = unchanged_image(draft.view(), &original) {
+                check_modes(draft.view(), None)?;
+                request.image = image;
+            } else if draft.view().has_volumes_like_claims() {
+                check_modes(draft.view(), Some(original.storage.pool_name()))?;
+                request.from_volume = name.to_string();
+            } else {
+                let reason = "below cluster version 4, a volume of another namespace can be copied only while it is an \
+                              unused copy of an image, in a pool that is not shared";
+                return Err(Status::invalid("spec.source.pvc", reason).into());
+            }
+            request.source_project = Some(other);
         }
         Content::Copy { name, .. } => {
             let original = ready(draft.view(), project, name.as_str())?;

@@ -24,10 +24,13 @@ use crate::translate::probe::{self, LIVENESS, READINESS, probe};
 
 pub(crate) const NODE_LABEL: &str = "kubevirt.io/nodeName";
 
-/// How the run ended, if it did so by itself and the instance stays to show that.
+/// How the run ended, if it did so by itself or with its host, and the instance stays to show that.
 fn final_phase(vm: &Vm) -> Option<&'static str> {
-    let is_kept = matches!(vm.spec.run, RunStrategy::Once | RunStrategy::Manual) && !vm.power.off && stays_down(vm);
-    match vm.observed.as_ref().filter(|_| is_kept)?.state {
+    if !matches!(vm.spec.run, RunStrategy::Once | RunStrategy::Manual) || !stays_down(vm) {
+        return None;
+    }
+    let state = if vm.power.off { DomainState::Stopped(vm.evicted_run?) } else { vm.observed.as_ref()?.state };
+    match state {
         DomainState::Stopped(StopReason::NeverStarted | StopReason::Asked) => None,
         DomainState::Stopped(StopReason::GuestShutdown) => Some("Succeeded"),
         _ => Some("Failed"),

@@ -185,7 +185,7 @@ impl Family {
             let next = names.filter(|name| after.is_none_or(|after| name.as_str() > after.name.as_str())).min()?;
             Some(key(&if self == Self::Project { next.clone() } else { Name::default_project() }, next.as_str()))
         };
-        let native_after = after.and_then(|after| Some((after.project.clone(), after.name.parse().ok()?)));
+        let native_after = after.and_then(|after| Some((after.project.clone(), Name::subdomain(&after.name).ok()?)));
         let candidates = match self {
             Self::Vm => {
                 let native = view.vms_by_name(project, native_after.as_ref()).next();
@@ -289,7 +289,7 @@ impl Key {
             }
             Family::Volume => {
                 let (data_volume, claim) = (stored(KubeKind::DataVolume), stored(KubeKind::PersistentVolumeClaim));
-                let volume = view.volume_by_name(&self.project, &name()?).cloned();
+                let volume = view.volume_by_name(&self.project, &Name::subdomain(&self.name).ok()?).cloned();
                 let exists = data_volume.is_some() || claim.is_some() || volume.is_some();
                 let host = volume.as_ref().and_then(|volume| Some(view.hosts.get(&volume.host?)?.meta.name.clone()));
                 exists.then_some(Source::Volume(VolumeSource { data_volume, claim, volume, host }))

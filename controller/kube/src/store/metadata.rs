@@ -61,9 +61,8 @@ pub(super) fn check_name(resource: Resource, name: &str, field: &str) -> Result<
         _ if name.is_empty() => return Err(Status::required(field)),
         _ if name.len() > MAX_NAME_BYTES => Some(format!("a name has at most {MAX_NAME_BYTES} characters")),
         // These are also names of Berth's own objects.
+        Resource::DataVolume | Resource::Claim => Name::subdomain(name).err().map(|error| error.to_string()),
         Resource::VirtualMachine
-        | Resource::DataVolume
-        | Resource::Claim
         | Resource::VolumeSnapshot
         | Resource::VmSnapshot
         | Resource::Namespace

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use berth_control::Caller;
 use berth_control::admit::{GuestClusterRequest, NodePoolRequest, Target};
-use berth_control::guest_cluster::{GuestAccess, GuestAction, GuestClusters, GuestPort, NodeConsole, Survey};
-use berth_model::guest_cluster::{GuestCluster, GuestNode};
+use berth_control::guest_cluster::{
+    BackupOrder, BootFacts, GuestAccess, GuestAction, GuestClusters, GuestPort, NodeConsole, Survey,
+};
+use berth_model::guest_cluster::{EtcdBackup, GuestCluster, GuestNode};
 use berth_model::host::Inventory;
 use berth_model::network::{NetworkObjectKind, NetworkObjectSpec};
 use berth_model::testing::{MachineShape, name, operator_actor};
@@ -32,7 +34,7 @@ impl GuestPort for NoGuests {
         Ok(b"keys".to_vec())
     }
 
-    fn user_data(&self, _: &GuestAccess, _: &GuestNode, _: u16) -> Result<Vec<u8>, String> {
+    fn user_data(&self, _: &GuestAccess, _: &GuestNode, _: &BootFacts) -> Result<Vec<u8>, String> {
         Ok(b"#cloud-config\n# private key\n".to_vec())
     }
 
@@ -45,6 +47,14 @@ impl GuestPort for NoGuests {
     }
 
     async fn act(&self, _: &GuestAccess, _: &Vm, _: &GuestAction) -> Result<(), String> {
+        Err("it is off".into())
+    }
+
+    async fn back_up(&self, _: &GuestAccess, _: &Vm, _: &BackupOrder) -> Result<EtcdBackup, String> {
+        Err("it is off".into())
+    }
+
+    async fn deliver(&self, _: &GuestAccess, _: &Vm, _: &EtcdBackup) -> Result<(), String> {
         Err("it is off".into())
     }
 

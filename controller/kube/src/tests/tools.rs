@@ -46,3 +46,27 @@ async fn both_groups_have_the_same_events() {
     assert_eq!(seen_in_core[0]["object"]["message"], "first");
     assert_eq!((summary(&seen).len(), &seen[0]["object"]["note"]), (2, &json!("first")));
 }
+
+#[tokio::test(start_paused = true)]
+async fn vm_that_kubevirt_has_exported_is_created_and_deleted() {
+    let test = Test::new();
+    let mut exported = vm("web");
+    let added = json!({
+        "metadata": {
+            "uid": "0b2f4c6e-8a1d-4e3f-9b5c-7d9e1f3a5b7c", "generation": 3, "creationTimestamp": "2026-01-01T00:00:00Z",
+            "finalizers": ["kubevirt.io/virtualMachineControllerFinalize"],
+            "annotations": {"kubevirt.io/latest-observed-api-version": "v1"},
+        },
+        "spec": {"template": {"metadata": {"creationTimestamp": null}, "spec": {"architecture": "amd64", "domain": {
+            "firmware": {"uuid": "5d307ca9-b3ef-428c-8861-06e72d69f223", "serial": "e4686d2c"},
+            "machine": {"type": "q35"},
+            "resources": {},
+        }}}},
+        "status": {"desiredGeneration": 3, "volumeSnapshotStatuses": [{"enabled": false, "name": "root"}]},
+    });
+    json_patch::merge(&mut exported, &added);
+    test.create(&format!("{VMS}?fieldValidation=Strict"), &exported).await;
+    test.delete(&format!("{VMS}/web")).await;
+    test.settle().await;
+    assert_eq!(test.names(VMS).await, [""; 0]);
+}

@@ -27,7 +27,8 @@ pub(super) fn blank(name: &str) -> Value {
 impl Test {
     pub(super) fn volume_named(&self, name: &str) -> Option<Volume> {
         let view = self.cluster();
-        view.volume_by_name(&Name::default_project(), &name.parse().unwrap()).map(|volume| Volume::clone(volume))
+        view.volume_by_name(&Name::default_project(), &Name::subdomain(name).unwrap())
+            .map(|volume| Volume::clone(volume))
     }
 
     /// Ends the running jobs, and lets the leader go on.
@@ -191,4 +192,33 @@ async fn storage_class_names_the_zones_of_its_pool() {
     test.apply(StorageCommand::NotePools { host: host_uid(2), pools: Vec::new() }.into());
     let east = json!([{"matchLabelExpressions": [{"key": "topology.kubernetes.io/zone", "values": ["east"]}]}]);
     assert_eq!((topology_of("nfs").await, topology_of("local").await), (east, Value::Null));
+}
+
+#[tokio::test(start_paused = true)]
+async fn claims_have_names_as_in_kubernetes() {
+    let test = Test::new();
+    let names = ["a".repeat(253), "b".into(), "debian-13.1".into(), "e".into()];
+    for name in &names {
+        test.create(DATA_VOLUMES, &blank(name)).await;
+    }
+    assert_eq!(test.names(CLAIMS).await, names);
+    test.refused(422, &format!("POST {DATA_VOLUMES}"), &blank(&"a".repeat(254))).await;
+    test.delete(&format!("{DATA_VOLUMES}/debian-13.1")).await;
+    test.settle().await;
+    assert!(test.volume_named("debian-13.1").is_none());
+
+    let earlier = Test::with(World::with_pools_at(3));
+    earlier.refused(422, &format!("POST {DATA_VOLUMES}"), &blank("debian-13.1")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn claim_in_a_shared_pool_is_copied_to_another_namespace() {
+    let test = Test::new();
+    let mut golden = blank("golden");
+    golden["spec"]["storage"]["storageClassName"] = "nfs".into();
+    test.create(&DATA_VOLUMES.replace("default", "shop"), &golden).await;
+    test.create(DATA_VOLUMES, &data_volume("copy", &json!({"pvc": {"namespace": "shop", "name": "golden"}}))).await;
+    test.end_jobs(true).await;
+    assert!(test.volume_named("copy").unwrap().storage.provenance.is_some());
+    assert_eq!(test.get(&format!("{DATA_VOLUMES}/copy")).await["status"]["phase"], "Succeeded");
 }

@@ -178,7 +178,7 @@ fn check_names(spec: &Value) -> Result<()> {
             return Err(Status::invalid(&field, format!("it must have exactly one of {}", SOURCES.join(", "))));
         }
         if !volume["dataVolume"].is_null() || !volume["persistentVolumeClaim"].is_null() {
-            claim.parse::<Name>().map_err(|error| Status::invalid(&field, error))?;
+            Name::subdomain(claim).map_err(|error| Status::invalid(&field, error))?;
             if !claims.insert(claim) {
                 return Err(Status::invalid(&field, format!("{claim:?} is used twice")));
             }
@@ -309,7 +309,7 @@ fn empty_disk(volume: &Value, role: Role, vm: &str, field: &str) -> Result<(Stri
     }
     let invalid =
         |error| Status::invalid(field, format!("its DataVolume cannot be named {:?}: {error}", shortened(&name)));
-    name.parse::<Name>().map_err(invalid)?;
+    Name::subdomain(&name).map_err(invalid)?;
     Ok((name, capacity.clone()))
 }
 

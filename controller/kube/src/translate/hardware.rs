@@ -160,6 +160,7 @@ fn fixed_settings(domain: &Value) -> Vec<String> {
 fn nic_model(devices: &Value) -> Result<NicModel> {
     let mut common = None;
     for (index, interface) in devices["interfaces"].items().iter().enumerate() {
+        choose(&format!("domain.devices.interfaces[{index}].state"), &interface["state"], &["up"])?;
         let field = format!("domain.devices.interfaces[{index}].model");
         let model = choose(&field, &interface["model"], &NicModel::ALL)?.unwrap_or_default();
         if *common.get_or_insert(model) != model {

@@ -20,12 +20,31 @@ const OF_MACHINE: Fields = &[
     ("priorityClassName", "no VM is stopped to free capacity for another"),
     ("volumes.[].containerDisk.imagePullPolicy", "a namespace downloads each image once"),
     ("networks.[].multus.default", "the first interface has the default route"),
+    ("domain.firmware.uuid", "the guest gets a UUID of its own"),
+    ("domain.firmware.serial", "the guest gets no serial number"),
+    ("domain.devices.logSerialConsole", "hosts always keep the last output of the console"),
+    ("domain.devices.disks.[].cache", "Berth chooses how a disk is cached"),
+    ("domain.devices.disks.[].io", "Berth chooses the kind of I/O"),
+    ("domain.devices.disks.[].disk.tray", "only a CD drive has a tray"),
+    ("domain.devices.disks.[].cdrom.tray", "the tray is closed"),
+    ("subdomain", "a VM has its name in the DNS of its network"),
+    ("schedulerName", "Berth places all VMs"),
+];
+const OF_VM: Fields = &[("updateVolumesStrategy", "move a volume with 'berth volume move'")];
+const OF_MATCHER: Fields = &[
+    ("revisionName", "the VM gets what has this name now"),
+    ("inferFromVolume", "only the name counts"),
+    ("inferFromVolumeFailurePolicy", "only the name counts"),
 ];
 const OF_CLAIM: Fields = &[
     ("resources.limits", "a volume has the size in its requests"),
     ("volumeAttributesClassName", "the StorageClass has all settings of a volume"),
 ];
-const OF_DATA_VOLUME: Fields = &[("source.registry.pullMethod", "hosts download images themselves")];
+const OF_DATA_VOLUME: Fields = &[
+    ("source.registry.pullMethod", "hosts download images themselves"),
+    ("preallocation", "the pool decides whether disks are allocated in advance"),
+    ("priorityClassName", "no Pod imports the data"),
+];
 const OF_SERVICE_ACCOUNT: Fields = &[
     ("imagePullSecrets", "name the Secret in the containerDisk"),
     ("automountServiceAccountToken", "guests get no tokens"),
@@ -84,6 +103,9 @@ pub(crate) fn of_object(resource: Resource, object: &Value) -> Vec<String> {
     match resource {
         Resource::VirtualMachine => (spec["dataVolumeTemplates"].items().iter().enumerate())
             .flat_map(|(index, one)| of_data_volume(&one["spec"], &format!("spec.dataVolumeTemplates[{index}].spec.")))
+            .chain(listed(OF_VM, spec, "spec."))
+            .chain(listed(OF_MATCHER, &spec["instancetype"], "spec.instancetype."))
+            .chain(listed(OF_MATCHER, &spec["preference"], "spec.preference."))
             .collect(),
         Resource::DataVolume => of_data_volume(spec, "spec."),
         Resource::Claim => of_claim(spec, "spec."),

@@ -25,6 +25,8 @@ pub(crate) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 const NODE_PORTS: std::ops::RangeInclusive<i64> = 30_000..=32_767;
 /// What kube-proxy in a guest cluster serves at the `healthCheckNodePort`.
 const HEALTH_PATH: &str = "/healthz";
+/// Where kube-proxy tells whether it has programmed its node.
+const KUBE_PROXY_PORT: u16 = 10256;
 /// Hosts accept no longer path of a check.
 const MAX_PATH_BYTES: usize = 1024;
 
@@ -137,13 +139,15 @@ pub(crate) fn service(service: &Value, slices: &[Value]) -> Result<Service> {
     let address = AddressRequest { pool: name_in(POOL_ANNOTATION)?, address: outside_address(spec, is_ipv6)?, is_ipv6 };
     let slices: Vec<_> = slices.iter().filter(|slice| slice["addressType"] == spec["ipFamilies"][0]).collect();
     let selector = Some(&spec["selector"]).filter(|selector| !selector.is_blank());
+    let ports = ports(spec, &slices, &mut warnings)?;
+    let health_check = health_check(spec, annotations)?.or_else(|| check_of_nodes(&ports));
     let balancer = LoadBalancerSpec {
         network: name_in(NETWORK_ANNOTATION)?.or(name_in(SUBNET_ANNOTATION)?).unwrap_or_else(Name::default_network),
         address,
-        ports: ports(spec, &slices, &mut warnings)?,
+        ports,
         vms: selector.map(|labels| vm_selector(&json!({"matchLabels": labels}), "spec.selector")).transpose()?,
         endpoints: endpoints(&slices),
-        health_check: health_check(spec, annotations)?,
+        health_check,
         preserves_clients,
         is_internal,
     };
@@ -190,7 +194,19 @@ fn check_fixed_settings(spec: &Value) -> Result<Vec<String>> {
     Ok(warnings.into_iter().filter(|(applies, _)| *applies).map(|(_, warning)| warning.to_owned()).collect())
 }
 
-/// As in Kubernetes, nothing is checked unless the Service asks for it: SSH servers ban a client that keeps connecting.
+/// Endpoints with node ports as targets are the nodes of a guest cluster, which run long before they serve these. Others are not
+/// checked unless the Service asks for it, as in Kubernetes: SSH servers ban a client that keeps connecting.
+fn check_of_nodes(ports: &[BalancedPort]) -> Option<HealthCheck> {
+    if !ports.iter().all(|port| NODE_PORTS.contains(&port.target_port.into())) {
+        return None;
+    }
+    Some(match ports.iter().find(|port| port.protocol == Protocol::Tcp) {
+        Some(port) => HealthCheck { port: port.target_port, http_path: None, is_https: false },
+        None => HealthCheck { port: KUBE_PROXY_PORT, http_path: Some(HEALTH_PATH.into()), is_https: false },
+    })
+}
+
+/// The check that the Service asks for.
 fn health_check(spec: &Value, annotations: &Value) -> Result<Option<HealthCheck>> {
     let (node_port, field) = (&spec["healthCheckNodePort"], format!("metadata.annotations[{CHECK_ANNOTATION}]"));
     match &annotations[CHECK_ANNOTATION] {

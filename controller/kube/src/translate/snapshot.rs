@@ -4,7 +4,7 @@ use berth_model::{Millis, Name, Uid};
 use serde_json::Value;
 
 use super::unsupported;
-use super::volume::parse_name;
+use super::volume::{parse_claim_name, parse_name};
 use crate::json::Json as _;
 use crate::resource::Resource;
 use crate::status::{Result, Status};
@@ -26,7 +26,10 @@ pub(crate) fn check(resource: Resource, spec: &Value) -> Result<()> {
     let vm = [Resource::VirtualMachine];
     match resource {
         Resource::VolumeSnapshot => {
-            parse_name(spec["source"]["persistentVolumeClaimName"].text(), "spec.source.persistentVolumeClaimName")?;
+            parse_claim_name(
+                spec["source"]["persistentVolumeClaimName"].text(),
+                "spec.source.persistentVolumeClaimName",
+            )?;
         }
         Resource::VmSnapshot => {
             check_reference(&spec["source"], &vm, "spec.source")?;

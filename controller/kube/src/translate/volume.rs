@@ -92,6 +92,10 @@ pub(crate) fn parse_name(text: &str, field: &str) -> Result<Name> {
     text.parse().map_err(|error| Status::invalid(field, error))
 }
 
+pub(crate) fn parse_claim_name(text: &str, field: &str) -> Result<Name> {
+    Name::subdomain(text).map_err(|error| Status::invalid(field, error))
+}
+
 /// The part of a DataVolume's spec that describes its claim.
 pub(crate) fn claim_spec(spec: &Value) -> &Value {
     spec.get("storage").unwrap_or_else(|| &spec["pvc"])
@@ -183,7 +187,7 @@ fn namespace(source: &Value, field: &str) -> Result<Option<Name>> {
 }
 
 fn copy(source: &Value, field: &str) -> Result<Content> {
-    Ok(Content::Copy { namespace: namespace(source, field)?, name: parse_name(source["name"].text(), field)? })
+    Ok(Content::Copy { namespace: namespace(source, field)?, name: parse_claim_name(source["name"].text(), field)? })
 }
 
 fn snapshot(source: &Value, field: &str) -> Result<Content> {

@@ -5,6 +5,7 @@ pub(crate) mod discovery;
 pub(crate) mod filter;
 pub(crate) mod kind;
 pub(crate) mod openapi;
+mod openapi_protobuf;
 mod protobuf;
 pub(crate) mod request;
 pub(crate) mod response;

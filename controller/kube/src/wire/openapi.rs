@@ -13,14 +13,12 @@ use crate::patch::Patch;
 use crate::resource::Resource;
 use crate::schema::{Field, Merge, Type, definition};
 
-/// An OpenAPI 2 document in protobuf, with only its version and empty paths. kubectl asks for one before it sends a `List`
-/// or reports an unknown kind, and validates nothing that is not in it.
-pub(crate) const EMPTY_V2: &[u8] = b"\x0a\x032.0\x42\x00";
-
 /// The forms in which a schema is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Dialect {
     V2,
+    /// Version 2 as Go clients read it. kubectl validates the items of a `List` with it, and Argo CD compares objects.
+    Protobuf,
     V3,
     /// Without references, for a CustomResourceDefinition.
     Inline,
@@ -28,12 +26,20 @@ enum Dialect {
 
 /// The OpenAPI 2 document in JSON. Its clients read only the definitions.
 pub(crate) static V2: LazyLock<Bytes> = LazyLock::new(|| {
-    let mut definitions = json!({});
-    for resource in Resource::ALL {
-        add_kind(&mut definitions, *resource, Dialect::V2);
-    }
+    let definitions = definitions(Dialect::V2);
     to_bytes(&json!({"swagger": "2.0", "info": info(), "paths": {}, "definitions": definitions})).into()
 });
+
+pub(crate) static V2_AS_PROTOBUF: LazyLock<Bytes> =
+    LazyLock::new(|| super::openapi_protobuf::encode(&info(), &definitions(Dialect::Protobuf)).into());
+
+fn definitions(dialect: Dialect) -> Value {
+    let mut definitions = json!({});
+    for resource in Resource::ALL {
+        add_kind(&mut definitions, *resource, dialect);
+    }
+    definitions
+}
 
 /// By their paths below `/openapi/v3`; the index has the empty one.
 static DOCUMENTS: LazyLock<BTreeMap<String, Bytes>> = LazyLock::new(|| {
@@ -111,6 +117,12 @@ fn operation(resource: Resource, verb: &str, path: &str) -> Value {
 fn add_kind(schemas: &mut Value, resource: Resource, dialect: Dialect) {
     add_definition(schemas, resource.type_name(), dialect);
     schemas[resource.type_name()]["x-kubernetes-group-version-kind"] = json!([group_version_kind(resource)]);
+    let kind = &mut schemas[resource.type_name()];
+    if dialect == Dialect::Protobuf {
+        // Berth keeps unknown fields of other kinds, and ignores the status that an exported object has.
+        kind["x-kubernetes-preserve-unknown-fields"] = (!resource.is_built_in()).into();
+        kind["properties"]["status"] = schema_of(&Type::Any, dialect);
+    }
 }
 
 /// Adds a type, and all that it contains.
@@ -126,7 +138,7 @@ fn add_definition(schemas: &mut Value, name: &str, dialect: Dialect) {
 
 /// OpenTofu looks for the metadata under the name that it has in Kubernetes.
 fn key(name: &str, dialect: Dialect) -> &str {
-    if (name, dialect) == ("ObjectMeta", Dialect::V2) {
+    if name == "ObjectMeta" && matches!(dialect, Dialect::V2 | Dialect::Protobuf) {
         "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"
     } else {
         name
@@ -138,6 +150,10 @@ fn object_schema(name: &str, dialect: Dialect) -> Value {
     let mut schema = json!({"type": "object", "description": definition.description});
     for field in &definition.fields {
         schema["properties"][field.name] = property(field, dialect);
+    }
+    // The key of a list needs a default, or clients cannot merge an item without it.
+    if (name, dialect) == ("ServicePort", Dialect::Protobuf) {
+        schema["properties"]["protocol"]["default"] = "TCP".into();
     }
     schema
 }
@@ -167,9 +183,10 @@ fn reference(name: &str) -> Value {
 fn schema_of(kind: &Type, dialect: Dialect) -> Value {
     match kind {
         Type::Object(name) if dialect == Dialect::Inline => object_schema(name, dialect),
-        Type::Object(name) if dialect == Dialect::V2 => {
+        Type::Object(name) if matches!(dialect, Dialect::V2 | Dialect::Protobuf) => {
             json!({"$ref": format!("#/definitions/{}", key(name, dialect))})
         }
+        Type::Quantity if dialect == Dialect::Protobuf => schema_of(&Type::IntOrString, dialect),
         Type::String | Type::Quantity => json!({"type": "string"}),
         Type::Integer => json!({"type": "integer", "format": "int64"}),
         Type::IntOrString => json!({"type": "string", "format": "int-or-string"}),

@@ -12,7 +12,7 @@ use berth_model::{HostUid, Meta, Millis, Name, Uid, VmUid};
 use super::migration::NewMigration;
 use super::vm::find_undeleted_vm;
 use super::{budget, host_admin, migration, power, storage};
-use crate::drains::{DEFAULT_DEADLINE, DrainCommand, DrainReview, entry_position, new_entry, permitted_evacuations};
+use crate::drains::{DEFAULT_DEADLINE, DrainCommand, DrainReview, entry_position, new_entry, next_evacuations};
 use crate::storage::StorageCommand;
 use crate::{Change, Cluster, HostPatch, Outcome, Precondition, Rejection};
 
@@ -190,15 +190,18 @@ fn evacuate(
     migration: Uid,
 ) -> Result<Outcome, Rejection> {
     let (mut drain, position) = find_entry(cluster, host, uid)?;
+    let has_waited = cluster.end_of_wait_for_owners(&drain).is_some_and(|end| cluster.last_entry_time >= end);
     let entry = &mut drain.remaining[position];
     let vm = find_undeleted_vm(cluster, uid, ANY_REVISION)?;
-    let is_its_turn = entry.evacuation.is_none()
+    // Its budgets have counted it since its owner was told.
+    let is_overdue = has_waited && entry.evacuation == Some(Evacuation::TellOwner);
+    let is_its_turn = (entry.evacuation.is_none() || is_overdue)
         && cluster.active_migration(uid).is_none()
         && cluster.needs_host(&vm, host)
         // Its owner has just stopped it, and it must not be started again.
         && vm.effective_run_strategy() != RunStrategy::Halted
-        && permitted_evacuations(&vm).contains(&evacuation)
-        && cluster.budget_objection(&vm).is_none();
+        && next_evacuations(&vm, entry).contains(&evacuation)
+ && (is_overdue || cluster.budget_objection(&vm).is_none());
     if !is_its_turn {
         return Err(Rejection::PlanOutdated);
     }

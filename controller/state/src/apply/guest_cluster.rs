@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use berth_model::guest_cluster::{GuestCluster, GuestClusterSpec, GuestNode, NodeStage, ObservedGuestCluster};
+use berth_model::guest_cluster::{
+    GuestCluster, GuestClusterSpec, GuestNode, GuestRequest, GuestRequests, NodeStage, ObservedGuestCluster,
+};
 use berth_model::network::{NetworkObjectKey, NetworkObjectKind};
 use berth_model::{ActorRole, Meta, Name};
 
@@ -37,6 +39,13 @@ pub(super) fn execute(
         }
         GuestClusterCommand::Note { project, name, nodes, observed, expect } => {
             (project, name, Some(note(cluster, find(cluster, project, name, *expect)?, nodes, observed)?))
+        }
+        GuestClusterCommand::Request { project, name, uid, request, expect } => {
+            let before = find(cluster, project, name, *expect)?;
+            if before.meta.uid != *uid || before.meta.is_deleting() {
+                return Err(refused(name, "is being deleted, or was deleted"));
+            }
+            (project, name, Some(with_request(before.clone(), request)?))
         }
         GuestClusterCommand::Remove { project, name, expect } => {
             let object = find(cluster, project, name, *expect)?;
@@ -79,8 +88,7 @@ fn create(cluster: &Cluster, meta: Meta, spec: &GuestClusterSpec) -> Result<Gues
     if name.as_str().len() > GuestCluster::MAX_NAME_LENGTH {
         return Err(refused(&name, "has too long a name"));
     }
-    let object =
-        GuestCluster { meta, spec: spec.clone(), nodes: Vec::new(), observed: ObservedGuestCluster::default() };
+    let object = GuestCluster::new(meta, spec.clone());
     // The leader would take it for its own.
     if let Some(taken) =
         [object.keys_name(), object.token_name()].iter().find(|name| cluster.secret(&project, name).is_some())
@@ -109,13 +117,53 @@ fn update(
     if before.spec != *spec {
         object.meta.generation = before.meta.generation.next();
     }
-    if before.spec.addons != spec.addons {
+    if before.spec.addons != spec.addons || before.spec.has_autoscaler() != spec.has_autoscaler() {
         object.observed.addons_applied_with.clear();
     }
     for node in &mut object.nodes {
         node.is_outdated |= before.spec.ssh_keys != spec.ssh_keys;
     }
     check_references(cluster, &object)?;
+    Ok(object)
+}
+
+fn with_request(mut object: GuestCluster, request: &GuestRequest) -> Result<GuestCluster, Rejection> {
+    let (name, requests) = (&object.meta.name, &mut object.requests);
+    match request {
+        GuestRequest::AddHolder { holder, .. } if requests.holders.contains_key(holder) => {}
+        GuestRequest::AddHolder { .. } if requests.holders.len() >= GuestRequests::MAX_HOLDERS => {
+            return Err(refused(name, "has kubeconfigs of too many accounts; revoke some"));
+        }
+        GuestRequest::AddHolder { holder, id } => {
+            requests.holders.insert(holder.clone(), id.clone());
+            requests.holders_generation += 1;
+        }
+        GuestRequest::Revoke { holders, token } => {
+            requests.holders.retain(|holder, _| !holders.contains(holder));
+            requests.holders_generation += 1;
+            if *token {
+                requests.token_generation += 1;
+                object.observed.addons_applied_with.clear();
+            }
+        }
+        GuestRequest::BackUp => requests.backups += 1,
+        GuestRequest::Restore(_) if !object.observed.has_been_ready => {
+            return Err(refused(name, "has never been ready"));
+        }
+        GuestRequest::Restore(backup) => {
+            requests.restore = Some(backup.clone());
+            // The backup has the holders and the add-ons of its time.
+            requests.holders_generation += 1;
+            object.observed.addons_applied_with.clear();
+            object.observed.is_settled = false;
+            for node in
+                object.nodes.iter_mut().filter(|node| node.is_control_plane() && node.stage < NodeStage::Deleting)
+            {
+                (node.stage, node.is_ready, node.has_failed) = (NodeStage::Deleting, false, false);
+                node.leaves_because = "the control plane is restored".into();
+            }
+        }
+    }
     Ok(object)
 }
 
@@ -144,14 +192,23 @@ fn note(
     // Invariant: One founder.
     let is_founding = |node: &GuestNode| node.is_founder && before.node_of_vm(node.vm).is_none();
     let staying = nodes.iter().filter(|node| node.stage < NodeStage::Deleting);
+    let is_restored = before.requests.restore.is_some();
+    // The workers of a restored cluster go on.
+    let is_of_earlier_founder = |node: &GuestNode| {
+        !node.is_founder && node.stage > NodeStage::Waiting && (node.is_control_plane() || !is_restored)
+    };
     if nodes.iter().any(is_founding)
-        && (before.observed.has_been_ready
+        && (before.observed.has_been_ready && !is_restored
             || staying.clone().filter(|node| node.is_founder).count() > 1
-            || staying.clone().any(|node| !node.is_founder && node.stage > NodeStage::Waiting))
+            || staying.clone().any(is_of_earlier_founder))
     {
         return Err(refused(&before.meta.name, "cannot be founded twice"));
     }
-    Ok(GuestCluster { nodes: nodes.to_vec(), observed: observed.clone(), ..before.clone() })
+    let mut object = GuestCluster { nodes: nodes.to_vec(), observed: observed.clone(), ..before.clone() };
+    if nodes.iter().any(|node| node.is_founder && node.stage == NodeStage::Joined) {
+        object.requests.restore = None;
+    }
+    Ok(object)
 }
 
 /// Rejects a command that would take a part away from a guest cluster. Its VMs are not protected here: it replaces them.
@@ -175,6 +232,8 @@ pub(super) fn check_parts(cluster: &Cluster, command: &Command) -> Result<(), Re
     };
     match &command.body {
         Body::CreateSecret { .. } if is_leader => Ok(()),
+        // It replaces the token of the add-ons.
+        Body::UpdateSecret { .. } if is_leader && cluster.info.is_some_and(|info| info.version >= 4) => Ok(()),
         Body::CreateSecret { project, name, .. }
         | Body::UpdateSecret { project, name, .. }
         | Body::DeleteSecret { project, name, .. } => {
@@ -200,7 +259,7 @@ impl Cluster {
             (NetworkObjectKind::LoadBalancer, object.balancer_name()),
             (NetworkObjectKind::Policy, object.policy_name()),
         ];
-        let mut secrets = object.spec.addons.files.iter().map(|file| &file.secret);
+        let mut secrets = object.spec.files().map(|file| &file.secret);
         // The load balancer keeps the network.
         (parts.into_iter().find(|(kind, name)| self.network_object(*kind, project, name).is_none()))
             .map(|(kind, name)| (kind.name(), name))

@@ -114,6 +114,9 @@ pub(super) fn confirm_dead(
     }
     (host.awaiting_report_since, host.failover.guard, host.failover.delay) = (None, None, None);
     host.failover.fence.take_if(|fence| fence.proof.is_none());
+    for vm in &vms {
+        super::storage::record_boot_disk(cluster, changes, vm);
+    }
     evict_vms(cluster, changes, host, &vms, false);
     Ok(Outcome::Host(uid))
 }
@@ -144,7 +147,7 @@ pub(super) fn evict_vms(
         if vm.meta.is_deleting() {
             super::storage::remove_vm(cluster, changes, vm.uid());
         } else {
-            vm.evict();
+            super::power::evict(cluster, &mut vm);
             // The eviction on the host reserves what the VM may still have there.
             super::hotplug::free_detached_volumes(cluster, changes, &std::mem::take(&mut vm.detaching));
             cluster.put_vm(changes, |_| vm);

@@ -104,6 +104,7 @@ pub(super) fn stop(
         }
         RunStrategy::RerunOnFailure | RunStrategy::Manual | RunStrategy::Once => vm.power.off = true,
     }
+    vm.evicted_run = None;
     vm.power.forced = force;
     unpause(&mut vm);
     request_confirmation(cluster, &current, &mut vm);
@@ -118,6 +119,7 @@ pub(super) fn stop(
 pub(super) fn stop_for_cold_move(cluster: &mut Cluster, changes: &mut Vec<Change>, current: &Vm) {
     let mut vm = current.clone();
     (vm.power.off, vm.power.forced) = (true, false);
+    vm.evicted_run = None;
     unpause(&mut vm);
     request_confirmation(cluster, current, &mut vm);
     put_vm_that_may_stop(cluster, changes, vm);
@@ -210,6 +212,14 @@ pub(super) fn put_vm_that_may_stop(cluster: &mut Cluster, changes: &mut Vec<Chan
     }
 }
 
+/// Like [`Vm::evict`], and notes how that ends its run.
+pub(super) fn evict(cluster: &Cluster, vm: &mut Vm) {
+    if cluster.remembers_evictions() {
+        vm.evicted_run = vm.end_by_eviction();
+    }
+    vm.evict();
+}
+
 /// A paused guest cannot shut itself down, so it is resumed first.
 fn unpause(vm: &mut Vm) {
     if vm.power.paused {
@@ -221,6 +231,7 @@ fn unpause(vm: &mut Vm) {
 /// Requests one more run than were requested, and than the host has ever started.
 fn request_run(vm: &mut Vm) {
     vm.power.off = false;
+    vm.evicted_run = None;
     let started_restarts = vm.observed.as_ref().map_or(0, |observed| observed.restart_count);
     vm.restart_count = super::latest_request_count(vm.restart_count, started_restarts).saturating_add(1);
 }

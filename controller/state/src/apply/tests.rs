@@ -27,6 +27,7 @@ mod storage_histories;
 mod time;
 mod transactions;
 mod vms;
+mod volume_roles;
 mod volumes;
 mod web_sessions;
 

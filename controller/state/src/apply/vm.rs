@@ -293,6 +293,7 @@ pub(super) fn assign(
         let (name, reason) = (target.meta.name.to_string(), format!("it {obstacle}"));
         return Err(Rejection::PlacementBlockedByHost { name, reason });
     }
+    storage::bring_along(cluster, changes, &vm, host)?;
     let mut vm = Vm::clone(&*vm);
     vm.unplaced = None;
     vm.observed = None;

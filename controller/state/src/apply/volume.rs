@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::host::{Eviction, Host};
+use berth_model::storage::VolumeRole;
 use berth_model::vm::{DetachingDevice, Vm};
 use berth_model::volume::{Disk, DiskBus, IoLimits, Volume, VolumeSpec};
 use berth_model::{Bytes, Epoch, HostUid, Meta, Name, Stamp, Timestamp, VmUid, VolumeUid};
@@ -303,6 +304,14 @@ pub(super) fn set_owner(
         let is_local = !cluster.is_shared_pool(stored.storage.pool_name());
         let mut volume = Volume { holder, host: stored.host.or(host).filter(|_| is_local), ..Volume::clone(stored) };
         volume.storage.next_host = None;
+        let is_used = match volume.storage.role {
+            VolumeRole::UnusedCopy => host.is_some() && volume.host == host,
+            VolumeRole::FormerBootDisk(_) => holder.is_some(),
+            VolumeRole::Plain | VolumeRole::OrdinaryBootDisk => false,
+        };
+        if is_used {
+            volume.storage.role = VolumeRole::Plain;
+        }
         if volume != **stored {
             cluster.put_volume(changes, volume);
         }

@@ -41,7 +41,7 @@ impl NewObject {
     }
 }
 
-/// First data of a new volume. Sources are in the same project.
+/// First data of a new volume. A snapshot is in the same project.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum VolumeContent {
     /// Zeros or an image, as its spec says.

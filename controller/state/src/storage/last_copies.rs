@@ -1,11 +1,13 @@
 //! What only one host has (invariant: Last copies are named).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use berth_model::VolumeUid;
 use berth_model::host::Host;
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::vm::Vm;
+use berth_model::volume::Volume;
 
 use crate::Cluster;
 use crate::restore::are_disks_withheld;
@@ -14,7 +16,7 @@ impl Cluster {
     /// Everything that the cluster would lose with this host, each as users name it. Visits all objects.
     pub fn last_copies_on(&self, host: &Host) -> Vec<String> {
         let here = Some(host.uid());
-        let volumes = self.volumes.values().filter(|volume| volume.host == here);
+        let volumes = self.volumes.values().filter(|volume| volume.host == here && !self.is_abandoned(volume));
         let volumes =
             volumes.map(|volume| format!("volume {} of project {}", self.volume_label(volume), volume.meta.project));
         let snapshots = self.storage.snapshots.values();
@@ -35,8 +37,9 @@ impl Cluster {
     /// The VMs that were evicted from this host, and get a new boot disk on any other.
     pub fn vms_with_disk_left_on<'a>(&'a self, host: &'a Host) -> impl Iterator<Item = &'a Vm> {
         let evictions = host.evictions.iter().filter(|eviction| !eviction.with_disk);
-        let without_record = evictions.filter(|eviction| !self.volumes.contains_key(&VolumeUid(eviction.vm.0)));
-        without_record.filter_map(|eviction| self.vms.get(&eviction.vm)).map(AsRef::as_ref)
+        let is_left = |volume: &Arc<Volume>| volume.host == Some(host.uid()) && self.is_abandoned(volume);
+        let left = evictions.filter(move |eviction| self.volumes.get(&VolumeUid(eviction.vm.0)).is_none_or(is_left));
+        left.filter_map(|eviction| self.vms.get(&eviction.vm)).map(AsRef::as_ref)
     }
 
     /// The images with a name or a user that no other host has, alive or not, and no pool that could give them back.

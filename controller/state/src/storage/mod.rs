@@ -7,6 +7,7 @@ mod images;
 mod last_copies;
 mod pool_images;
 mod private_images;
+mod roles;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -182,11 +183,11 @@ impl Cluster {
     /// the default, which saves an object for most VMs.
     pub fn volume(&self, uid: VolumeUid) -> Option<Cow<'_, Volume>> {
         let stored = self.volumes.get(&uid).map(|volume| Cow::Borrowed(&**volume));
-        stored.or_else(|| self.vms.get(&VmUid(uid.0)).map(|vm| Cow::Owned(Volume::boot_disk_of(vm))))
+        stored.or_else(|| self.vms.get(&VmUid(uid.0)).map(|vm| Cow::Owned(self.ordinary_boot_disk(vm))))
     }
 
     pub fn boot_disk(&self, vm: &Vm) -> Cow<'_, Volume> {
-        self.volume(VolumeUid(vm.meta.uid)).unwrap_or_else(|| Cow::Owned(Volume::boot_disk_of(vm)))
+        self.volume(VolumeUid(vm.meta.uid)).unwrap_or_else(|| Cow::Owned(self.ordinary_boot_disk(vm)))
     }
 
     /// Those disks of a VM that have a record: the boot disk first.
@@ -236,9 +237,11 @@ impl Cluster {
 
     /// Whether the file that a host has under the UID of this VM must stay when the VM is removed there.
     pub fn keeps_boot_disk(&self, vm: VmUid, host: HostUid) -> bool {
-        self.volumes.get(&VolumeUid(vm.0)).is_some_and(|volume| {
+        let is_retained = self.volumes.get(&VolumeUid(vm.0)).is_some_and(|volume| {
             volume.storage.is_retained && volume.storage.is_at_default_location() && volume.host == Some(host)
-        })
+        });
+        let former = self.volumes.get(&Self::former_boot_disk_uid(vm.0));
+        is_retained || former.is_some_and(|former| former.storage.file == Some(vm.0) && former.host == Some(host))
     }
 
     /// Every file that a volume with a record, a snapshot, a running job or a migration refers to. Visits all of them.

@@ -16,7 +16,7 @@ mod tunnel;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
-use berth_model::network::{HostNetwork, NetworkSpec};
+use berth_model::network::{HostNetwork, NetworkRules, NetworkSpec};
 use ipnet::{IpNet, Ipv4Net};
 
 use crate::desired::DesiredNetworks;
@@ -154,15 +154,16 @@ fn inet_table(values: &DesiredNetworks, blocked: &[IpNet]) -> Table {
             "counter drop",
         ],
     );
-    table.add_chain(
-        "gateway",
-        None,
-        [
-            "meta l4proto { tcp, udp } th dport 53 accept",
-            "icmp type echo-request accept",
-            "icmpv6 type echo-request accept",
-        ],
-    );
+    let services = [
+        "meta l4proto { tcp, udp } th dport 53 accept",
+        "icmp type echo-request accept",
+        "icmpv6 type echo-request accept",
+    ];
+    let relays = values.overlays.values().filter(|overlay| overlay.directory.rules.has_relay).map(|overlay| {
+        let (gateway, port) = (overlay.spec().gateway_v4(), NetworkRules::RELAY_PORT);
+        format!("ip daddr {gateway} tcp dport {port} accept")
+    });
+    table.add_chain("gateway", None, services.map(String::from).into_iter().chain(relays));
     table.add_chain(
         "through",
         Some("type filter hook forward priority filter - 10; policy accept;"),

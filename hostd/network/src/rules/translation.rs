@@ -7,6 +7,7 @@
 //! lose the addresses by which policies know them.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use berth_model::network::{AnnouncedTarget, Announcement, Balancer, HealthCheck};
 
@@ -104,12 +105,7 @@ pub(super) fn add_address_translation(table: &mut Table, values: &DesiredNetwork
                 if inner != address {
                     destinations.extend(rules.iter().map(|rule| format!("{family} daddr {address} {rule}")));
                 }
-                sources.extend(
-                    (!balancer.preserves_clients)
-                        .then(|| proxy_rules(overlay, announcement, balancer))
-                        .into_iter()
-                        .flatten(),
-                );
+                sources.extend(proxy_rules(overlay, announcement, balancer));
             }
         }
     }
@@ -172,7 +168,7 @@ fn balancing_rules(overlay: &Overlay, announcement: &Announcement, balancer: &Ba
     rules.collect()
 }
 
-/// Connections and health checks come from the inner address.
+/// Health checks come from the inner address. So do connections, unless clients are preserved and the endpoints are on this host.
 fn proxy_rules(overlay: &Overlay, announcement: &Announcement, balancer: &Balancer) -> Vec<String> {
     let (address, family) = (announcement.address, Family::of(announcement.address));
     let from_inner = format!("snat {family} to {}", overlay.inner_address(announcement, balancer));
@@ -181,5 +177,12 @@ fn proxy_rules(overlay: &Overlay, announcement: &Announcement, balancer: &Balanc
     let checks = balancer.health_check.as_ref().map(|HealthCheck { port, .. }| {
         format!("{family} saddr {gateway} {family} daddr {subnet} tcp dport {port} {from_inner}")
     });
-    [format!("ct original {family} daddr {address} {from_inner}")].into_iter().chain(checks).collect()
+    let is_elsewhere = |endpoint: &IpAddr| !overlay.directory.is_on(*endpoint, &announcement.host);
+    let hides_clients =
+        !balancer.preserves_clients || overlay.usable_endpoints(announcement, balancer).iter().any(is_elsewhere);
+    hides_clients
+        .then(|| format!("ct original {family} daddr {address} {from_inner}"))
+        .into_iter()
+        .chain(checks)
+        .collect()
 }

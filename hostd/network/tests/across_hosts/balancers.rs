@@ -160,14 +160,14 @@ fn old_announcer_falls_silent_when_it_is_back() {
 }
 
 #[test]
-fn preserved_clients_reach_local_endpoints_only() {
+fn preserved_clients_reach_local_endpoints_while_these_work() {
     let (lan, network) = (Lan::default(), network(1));
     let mut hosts = hosts::<2>(&lan);
     let ([near, far], client) =
         ([2, 3].map(|at| hosts[usize::from(at % 2)].add_guest(&network, at)), lan.add_machine(99));
     let mut directory = connect_hosts(&mut hosts, &network);
     add_to_group(&mut directory, WEB, &[&near, &far]);
-    serve_http(&near);
+    let near_health = serve_http(&near);
     serve_http(&far);
     let preserving =
         |family| AnnouncedTarget::Balancer(Balancer { preserves_clients: true, ..balancer(&network, family) });
@@ -176,6 +176,14 @@ fn preserved_clients_reach_local_endpoints_only() {
     wait_until_announced(&hosts[0], false);
     for (address, own) in lan_addresses(80).into_iter().zip(lan_addresses(99)) {
         assert_eq!(answers(&client, address), expected(&[&near], own));
+    }
+    near_health.store(false, Ordering::Relaxed);
+    wait_until("the checks have found it", || {
+        hosts[0].findings().unhealthy_endpoints.into_values().flatten().eq(near.addresses())
+    });
+    for (family, address) in [0, 1].into_iter().zip(lan_addresses(80)) {
+        let inner = network.spec.address_like(balancer(&network, family).inner_address, address);
+        assert_eq!(answers(&client, address), expected(&[&far], inner));
     }
 }
 

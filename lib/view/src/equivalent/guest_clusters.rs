@@ -39,6 +39,10 @@ pub(super) fn create(request: &mut v1::PutGuestClusterRequest) -> Option<Command
             .flag("node-exporter", take(&mut spec.node_exporter))
             .pairs("addon-image", &mut spec.images)
             .each("ssh-key", take(&mut spec.ssh_keys).first().map(|_| "FILE"))
+            .each(
+                "backup-pool",
+                spec.etcd_backups.take_if(|own| own.every_ms.is_none() && own.retention.is_none()).map(|own| own.pool),
+            )
             .flag("slow", spec.slow.take_if(|is_slow| *is_slow).is_some())
             .each("replace-after", spec.replace_after_ms.take().map(span));
         Some(command.each("drain-timeout", spec.drain_timeout_ms.take().map(span)))
@@ -57,6 +61,8 @@ fn pool_text(pool: &mut v1::NodePool) -> Option<String> {
         ("performance", performance_name(take(&mut pool.performance))),
         ("disk-size", pool.disk_size_bytes.take().map(amount).unwrap_or_default()),
         ("class", take(&mut pool.storage_class)),
+        ("min", pool.range.map(|range| range.min.to_string()).unwrap_or_default()),
+        ("max", pool.range.take().map(|range| range.max.to_string()).unwrap_or_default()),
     ];
     let settings = settings.into_iter().filter(|(_, value)| !value.is_empty());
     parts.extend(settings.map(|(key, value)| format!("{key}={value}")));
@@ -107,6 +113,24 @@ pub(super) fn scale(request: &mut v1::ScaleGuestClusterRequest) -> Option<Comman
 
 pub(super) fn upgrade(request: &mut v1::UpgradeGuestClusterRequest) -> Option<Command> {
     Some(Command::about("kube upgrade", &mut request.project, &mut request.name).text("image", &mut request.image))
+}
+
+pub(super) fn back_up(request: &mut v1::BackUpGuestClusterRequest) -> Option<Command> {
+    Some(Command::about("kube backup", &mut request.project, &mut request.name))
+}
+
+pub(super) fn restore(request: &mut v1::RestoreGuestClusterRequest) -> Option<Command> {
+    let command =
+        Command::about("kube restore", &mut request.project, &mut request.name).text("pool", &mut request.pool);
+    Some(command.each("backup", request.saved_at_ms.take().map(berth_model::Timestamp::from_millis)).flag("yes", true))
+}
+
+pub(super) fn revoke(request: &mut v1::RevokeGuestCredentialsRequest) -> Option<Command> {
+    let command = Command::about("kube revoke", &mut request.project, &mut request.name)
+        .each("holder", take(&mut request.holders));
+    Some(
+        command.flag("all-holders", take(&mut request.all_holders)).flag("addon-token", take(&mut request.addon_token)),
+    )
 }
 
 pub(super) fn kubeconfig(request: &mut v1::GetKubeconfigRequest) -> Option<Command> {

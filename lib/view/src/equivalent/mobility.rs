@@ -30,8 +30,14 @@ pub(super) fn budget_manifest(request: &mut v1::PutDisruptionBudgetRequest) -> O
 
 /// The request replaces all settings, and the command only those that it names, so it names each.
 pub(super) fn settings(request: &mut v1::UpdateClusterMobilityRequest) -> Option<Command> {
-    let v1::ClusterMobilitySpec { max_per_cluster, max_per_host, defaults, rebalance, busy_cpu_percent } =
-        request.spec.take()?;
+    let v1::ClusterMobilitySpec {
+        max_per_cluster,
+        max_per_host,
+        defaults,
+        rebalance,
+        busy_cpu_percent,
+        migrate_external_after_ms,
+    } = request.spec.take()?;
     let rebalance = match v1::RebalanceMode::try_from(rebalance).ok()? {
         v1::RebalanceMode::Unspecified | v1::RebalanceMode::Manual => "manual",
         v1::RebalanceMode::Automatic => "automatic",
@@ -51,6 +57,10 @@ pub(super) fn settings(request: &mut v1::UpdateClusterMobilityRequest) -> Option
         .option("max-per-host", max_per_host)
         .option("rebalance", rebalance)
         .option("busy-cpu", busy_cpu_percent.map_or_else(|| "off".into(), percent))
+        .each(
+            "migrate-external-after",
+            migrate_external_after_ms.map(|wait| if wait == 0 { "off".into() } else { span(wait) }),
+        )
         .each("drop", unset.into_iter().filter_map(|(name, is_unset)| is_unset.then_some(name)))
         .each("max-downtime", max_downtime_ms.map(span))
         .settings(&MigrationOptions { max_downtime_ms: None, ..defaults })

@@ -129,6 +129,9 @@ pub fn describe(method: &str, request: &[u8]) -> Result<Equivalent, DecodeError>
         "UpdateGuestCluster" => PutGuestClusterRequest: |_| None, guest_clusters::changed_manifest;
         "ScaleGuestCluster" => ScaleGuestClusterRequest: guest_clusters::scale;
         "UpgradeGuestCluster" => UpgradeGuestClusterRequest: guest_clusters::upgrade;
+        "BackUpGuestCluster" => BackUpGuestClusterRequest: guest_clusters::back_up;
+        "RestoreGuestCluster" => RestoreGuestClusterRequest: guest_clusters::restore;
+        "RevokeGuestCredentials" => RevokeGuestCredentialsRequest: guest_clusters::revoke;
         "DeleteGuestCluster" => DeleteGuestClusterRequest: naming!("kube delete" in_project);
 
         "ImportImage" => ImportImageRequest: storage::import_image, storage::image_manifest;

@@ -10,7 +10,7 @@ use berth_model::guest_cluster::NodePool;
 use berth_proto::v1;
 use serde::{Deserialize, Serialize};
 
-use super::{ByteAmount, PerformanceTemplate, RulesSpec};
+use super::{ByteAmount, EtcdBackupSpec, KubeadmSpec, PerformanceTemplate, RulesSpec};
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -50,6 +50,10 @@ pub struct GuestClusterSpec {
     pub replace_after_seconds: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_timeout_seconds: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kubeadm: Option<KubeadmSpec>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub etcd_backups: Option<EtcdBackupSpec>,
 }
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
@@ -79,6 +83,11 @@ pub struct NodePoolSpec {
     pub labels: Option<BTreeMap<String, String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub taints: Option<Vec<String>>,
+    /// The autoscaler sets `count` between these. A maximum of 0 ends that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max: Option<u32>,
 }
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -118,6 +127,14 @@ impl GuestClusterSpec {
             slow: self.slow.or(current.slow),
             replace_after_seconds: self.replace_after_seconds.or(current.replace_after_seconds),
             drain_timeout_seconds: self.drain_timeout_seconds.or(current.drain_timeout_seconds),
+            kubeadm: match (self.kubeadm, current.kubeadm) {
+                (Some(own), Some(current)) => Some(own.or(current)),
+                (own, current) => own.or(current),
+            },
+            etcd_backups: match (self.etcd_backups, current.etcd_backups) {
+                (Some(own), Some(current)) => Some(own.or(&current)),
+                (own, current) => own.or(current),
+            },
         }
     }
 }
@@ -145,11 +162,13 @@ impl NodePoolSpec {
             rules: self.rules.or(current.rules),
             labels: self.labels.or(current.labels),
             taints: self.taints.or(current.taints),
+            min: self.min.or_else(|| current.min.filter(|_| self.max != Some(0))),
+            max: self.max.or(current.max),
         }
     }
 }
 
-fn unless_empty<T: Default + PartialEq>(value: T) -> Option<T> {
+pub(super) fn unless_empty<T: Default + PartialEq>(value: T) -> Option<T> {
     (value != T::default()).then_some(value)
 }
 
@@ -174,6 +193,8 @@ impl From<v1::GuestClusterSpec> for GuestClusterSpec {
             slow,
             replace_after_ms,
             drain_timeout_ms,
+            kubeadm,
+            etcd_backups,
         } = wire;
         Self {
             image,
@@ -196,6 +217,8 @@ impl From<v1::GuestClusterSpec> for GuestClusterSpec {
             slow,
             replace_after_seconds: replace_after_ms.map(|millis| millis / 1000),
             drain_timeout_seconds: drain_timeout_ms.map(|millis| millis / 1000),
+            kubeadm: kubeadm.map(KubeadmSpec::from).and_then(unless_empty),
+            etcd_backups: etcd_backups.map(EtcdBackupSpec::from).and_then(unless_empty),
         }
     }
 }
@@ -221,6 +244,8 @@ impl From<GuestClusterSpec> for v1::GuestClusterSpec {
             slow,
             replace_after_seconds,
             drain_timeout_seconds,
+            kubeadm,
+            etcd_backups,
         } = spec;
         let addon =
             |AddonSpec { name, manifests }| v1::Addon { name, manifests: manifests.unwrap_or_default().into_bytes() };
@@ -243,6 +268,8 @@ impl From<GuestClusterSpec> for v1::GuestClusterSpec {
             slow,
             replace_after_ms: replace_after_seconds.map(|seconds| seconds.saturating_mul(1000)),
             drain_timeout_ms: drain_timeout_seconds.map(|seconds| seconds.saturating_mul(1000)),
+            kubeadm: kubeadm.map(Into::into),
+            etcd_backups: etcd_backups.map(Into::into),
         }
     }
 }
@@ -267,7 +294,9 @@ impl From<v1::NodePool> for NodePoolSpec {
             rules,
             labels,
             taints,
+            range,
         } = wire;
+        let range = range.filter(|range| *range != v1::NodeRange::default());
         Self {
             name: unless_empty(name),
             count: Some(count),
@@ -280,6 +309,8 @@ impl From<v1::NodePool> for NodePoolSpec {
             rules: rules.and_then(RulesSpec::from_wire).and_then(unless_empty),
             labels: unless_empty(labels),
             taints: unless_empty(taints),
+            min: range.map(|range| range.min),
+            max: range.map(|range| range.max),
         }
     }
 }
@@ -298,6 +329,8 @@ impl From<NodePoolSpec> for v1::NodePool {
             rules,
             labels,
             taints,
+            min,
+            max,
         } = spec;
         Self {
             name: name.unwrap_or_default(),
@@ -311,6 +344,7 @@ impl From<NodePoolSpec> for v1::NodePool {
             rules: rules.map(Into::into),
             labels: labels.unwrap_or_default(),
             taints: taints.unwrap_or_default(),
+            range: min.or(max).map(|_| v1::NodeRange { min: min.unwrap_or_default(), max: max.unwrap_or_default() }),
         }
     }
 }

@@ -3,6 +3,7 @@
 mod amount;
 mod guest;
 mod guest_cluster;
+mod guest_settings;
 mod hardware;
 mod keyword;
 mod mobility;
@@ -12,6 +13,7 @@ mod schedule;
 pub use amount::ByteAmount;
 pub use guest::{FirmwareWord, GuestSettings, SeedWord, SystemWord};
 pub use guest_cluster::{AddonSpec, GuestClusterSpec, NodePoolSpec};
+pub use guest_settings::{ControlPlaneFileSpec, EtcdBackupSpec, KubeadmSpec};
 pub use hardware::{BusWord, HardwareSettings};
 pub use keyword::deserialize_keyword;
 pub use mobility::{

@@ -57,6 +57,7 @@ fn every_part_of_a_directory_round_trips() {
     };
     let whole = DirectoryChange {
         rules: Some(NetworkRules {
+            has_relay: true,
             network,
             policies: policies.into(),
             shared_addresses,

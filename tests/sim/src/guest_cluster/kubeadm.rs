@@ -10,11 +10,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use berth_control::guest_cluster::{
-    EtcdMember, GuestAccess, GuestAction, GuestPort, NodeConsole, Survey, SurveyedNode,
+    BackupOrder, BootFacts, EtcdMember, GuestAccess, GuestAction, GuestPort, NodeConsole, Survey, SurveyedNode,
 };
-use berth_model::guest_cluster::{GuestCluster, GuestNode};
+use berth_model::guest_cluster::{EtcdBackup, GuestCluster, GuestNode};
 use berth_model::vm::Vm;
-use berth_model::{Timestamp, VmUid};
+use berth_model::{Bytes, Timestamp, VmUid};
 use berth_rng::Rng;
 
 pub(super) const BROKEN_IMAGE: &str = "no-kubeadm";
@@ -23,6 +23,7 @@ pub(super) const IMAGE_WITHOUT_SCHEDULER: &str = "no-scheduler";
 /// How long kubeadm waits for the static pods, in milliseconds.
 const KUBEADM_TIMEOUT: u64 = 240_000;
 const FOUNDER: &[u8] = b"#cloud-config\nruncmd: [init]\n";
+const RESTORER: &[u8] = b"#cloud-config\nruncmd: [restore]\n";
 const JOINER: &[u8] = b"#cloud-config\nruncmd: [join]\n";
 /// The leader cannot know of a fault that is more recent, in milliseconds.
 const REACTION_TIME: u64 = 15_000;
@@ -64,6 +65,9 @@ pub(super) struct Machine {
     address: Option<IpAddr>,
     is_control_plane: bool,
     is_founder: bool,
+    /// Whether it founds its cluster from a backup, and the one that it has got.
+    is_restorer: bool,
+    backup: Option<Timestamp>,
     pub(super) is_up: bool,
     /// Whether the leader reaches its host.
     pub(super) is_reachable: bool,
@@ -82,7 +86,7 @@ pub(super) struct Machine {
     pods: u32,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Member {
     vm: VmUid,
     name: String,
@@ -90,8 +94,11 @@ pub(super) struct Member {
     is_learner: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Kubernetes {
+    /// The position of the cluster that was founded without a backup.
+    origin: usize,
+    pub(super) holders: BTreeSet<String>,
     pub(super) members: BTreeMap<u64, Member>,
     pub(super) nodes: BTreeMap<String, VmUid>,
     pub(super) tokens: BTreeSet<String>,
@@ -105,6 +112,9 @@ pub(super) struct Model {
     pub(super) rng: Rng,
     pub(super) machines: BTreeMap<VmUid, Machine>,
     pub(super) clusters: Vec<Kubernetes>,
+    pub(super) backups: BTreeMap<Timestamp, Kubernetes>,
+    pub(super) is_pool_full: bool,
+    pub(super) addon_token: String,
     pub(super) last_fault_at: Option<u64>,
     pub(super) do_calls_fail: bool,
     pub(super) do_pods_stay: bool,
@@ -127,6 +137,9 @@ impl Port {
             rng,
             machines: BTreeMap::new(),
             clusters: Vec::new(),
+            backups: BTreeMap::new(),
+            is_pool_full: false,
+            addon_token: String::new(),
             last_fault_at: None,
             do_calls_fail: false,
             do_pods_stay: false,
@@ -153,6 +166,8 @@ impl Model {
             address: vm.nics.first().map(|nic| nic.address.v4.into()),
             is_control_plane: vm.meta.labels.get("cluster.x-k8s.io/role").is_some_and(|role| role == "control-plane"),
             is_founder: vm.spec.user_data.as_ref().is_some_and(|sealed| sealed.ciphertext == FOUNDER),
+            is_restorer: vm.spec.user_data.as_ref().is_some_and(|sealed| sealed.ciphertext == RESTORER),
+            backup: None,
             is_up: true,
             is_reachable: true,
             is_deleted: false,
@@ -230,11 +245,12 @@ impl Model {
         let working = own.cluster.filter(|cluster| self.has_majority(*cluster, None));
         match own.progress {
             Progress::Booting if own.is_founder && self.balanced().is_empty() => {
-                self.clusters.push(Kubernetes::default());
+                self.clusters.push(Kubernetes { origin: self.clusters.len(), ..Kubernetes::default() });
                 self.add_member(vm, self.clusters.len() - 1, false);
                 Some(Progress::Learner)
             }
             Progress::Booting => Some(Progress::Discovering),
+            Progress::Discovering if own.is_restorer => self.restore(vm, own.backup?),
             Progress::Discovering if self.is_balancer_down => None,
             Progress::Discovering => {
                 let cluster =
@@ -275,12 +291,31 @@ impl Model {
                 }
                 (self.script.resets && self.now >= own.progress_at + KUBEADM_TIMEOUT).then(|| self.reset(vm))?
             }
-            // A kubelet registers again.
+            // A kubelet may restart, and register again.
             Progress::Done => {
-                self.clusters[working?].nodes.entry(name).or_insert(vm);
+                let position = working?;
+                if self.clusters[position].origin == position {
+                    self.clusters[position].nodes.entry(name).or_insert(vm);
+                }
                 None
             }
         }
+    }
+
+    /// Workers go on with the restored cluster. Only a kubelet that starts registers, so one that the backup lacks stays unknown.
+    fn restore(&mut self, vm: VmUid, backup: Timestamp) -> Option<Progress> {
+        if !self.balanced().is_empty() {
+            self.violations.push("a cluster is restored while the load balancer leads to another".into());
+        }
+        let (restored, position) =
+            (Kubernetes { members: BTreeMap::new(), ..self.backups.get(&backup)?.clone() }, self.clusters.len());
+        for own in self.machines.values_mut().filter(|own| !own.is_control_plane && own.cluster.is_some()) {
+            own.cluster = Some(position);
+            own.has_been_down |= !restored.nodes.contains_key(&own.name);
+        }
+        self.clusters.push(restored);
+        self.add_member(vm, position, false);
+        Some(Progress::Learner)
     }
 
     /// `kubeadm reset` takes the member out of etcd, and deletes its data.
@@ -383,8 +418,9 @@ impl GuestPort for Port {
         Ok(b"keys".to_vec())
     }
 
-    fn user_data(&self, _: &GuestAccess, node: &GuestNode, _: u16) -> Result<Vec<u8>, String> {
-        Ok(if node.is_founder { FOUNDER } else { JOINER }.to_vec())
+    fn user_data(&self, access: &GuestAccess, node: &GuestNode, _: &BootFacts) -> Result<Vec<u8>, String> {
+        let founder = if access.cluster.requests.restore.is_some() { RESTORER } else { FOUNDER };
+        Ok(if node.is_founder { founder } else { JOINER }.to_vec())
     }
 
     fn controller_endpoints(&self) -> Vec<SocketAddr> {
@@ -428,10 +464,10 @@ impl GuestPort for Port {
             }
         };
         Ok(Survey {
-            identity: format!("cluster {position}"),
+            identity: format!("cluster {}", cluster.origin),
             nodes: cluster.nodes.iter().map(node).collect(),
             members: cluster.members.iter().map(member).collect(),
-            unready_addons: Vec::new(),
+            ..Survey::default()
         })
     }
 
@@ -449,7 +485,13 @@ impl GuestPort for Port {
                 model.clusters[cluster].tokens.remove(name.as_str());
                 model.clusters[cluster].nodes.remove(name.as_str());
             }
-            GuestAction::ApplyAddons { .. } => model.clusters[cluster].has_addons = true,
+            GuestAction::ApplyAddons { access, .. } => {
+                model.clusters[cluster].has_addons = true;
+                model.addon_token = String::from_utf8_lossy(&access.token.0).into_owned();
+            }
+            GuestAction::BindHolders => {
+                model.clusters[cluster].holders = access.cluster.requests.holders.keys().cloned().collect()
+            }
         }
         if model.do_calls_fail && model.rng.chance(10) { Err("the answer was lost".into()) } else { Ok(()) }
     }
@@ -466,8 +508,34 @@ impl GuestPort for Port {
         let step = match own.progress {
             _ if !has_booted || model.script.is_unheard => String::new(),
             Progress::Done => "waiting for the kubelet to be ready".to_owned(),
+            Progress::Discovering if own.is_restorer && own.backup.is_none() => {
+                NodeConsole::STEP_BEFORE_RESTORE.to_owned()
+            }
             earlier => format!("{earlier:?}"),
         };
         Ok(NodeConsole { tail: format!("{} login:", own.name), step, failure })
+    }
+
+    async fn back_up(&self, _: &GuestAccess, server: &Vm, order: &BackupOrder) -> Result<EtcdBackup, String> {
+        let mut model = self.model();
+        let cluster = model.connect(server)?;
+        if model.is_pool_full {
+            return Err("the pool is full".into());
+        }
+        let (data, BackupOrder { pool, saved_at, version, is_before_upgrade, .. }) =
+            (model.clusters[cluster].clone(), order.clone());
+        model.backups.insert(saved_at, data);
+        Ok(EtcdBackup { pool, saved_at, size: Bytes::mib(1), sha256: String::new(), version, is_before_upgrade })
+    }
+
+    async fn deliver(&self, _: &GuestAccess, founder: &Vm, backup: &EtcdBackup) -> Result<(), String> {
+        let mut model = self.model();
+        let fails = model.do_calls_fail && model.rng.chance(10);
+        let own = model
+            .machines
+            .get_mut(&founder.uid())
+            .filter(|own| own.is_up && own.is_reachable && own.is_restorer && !fails);
+        own.ok_or("the connection is refused")?.backup = Some(backup.saved_at);
+        Ok(())
     }
 }

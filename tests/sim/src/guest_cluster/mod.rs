@@ -22,10 +22,12 @@ pub enum Work {
     Upgrade,
     /// To five control-plane nodes and one worker, and back.
     Scaling,
+    /// The disks of the whole control plane are destroyed, and it is restored from a backup that lacks a worker.
+    Restore,
 }
 
 impl Work {
-    pub const ALL: [Self; 4] = [Self::Creation, Self::Replacement, Self::Upgrade, Self::Scaling];
+    pub const ALL: [Self; 5] = [Self::Creation, Self::Replacement, Self::Upgrade, Self::Scaling, Self::Restore];
 }
 
 /// Returns the number of steps, or what went wrong. Each fault comes after the step of `work` with its number.
@@ -35,8 +37,12 @@ pub fn run(seed: u64, work: Work, faults: &[(usize, Fault)]) -> Result<usize, St
 }
 
 fn run_in(simulation: &mut Simulation, work: Work, faults: &[(usize, Fault)]) -> Result<usize, String> {
-    simulation.create(3, 2)?;
+    simulation.create_with(3, if work == Work::Restore { 1 } else { 2 }, Simulation::with_backups)?;
     if work != Work::Creation {
+        simulation.run_until_ready()?;
+    }
+    if work == Work::Restore {
+        simulation.scale("workers", 2)?;
         simulation.run_until_ready()?;
     }
     simulation.schedule(faults);
@@ -49,6 +55,11 @@ fn run_in(simulation: &mut Simulation, work: Work, faults: &[(usize, Fault)]) ->
             simulation.run_until("the nodes are missed", |status| status.phase != GuestClusterPhase::Ready)?;
         }
         Work::Upgrade => simulation.upgrade(NEW_IMAGE)?,
+        Work::Restore => {
+            let nodes = simulation.guest_cluster()?.nodes.clone();
+            nodes.iter().filter(|node| node.is_control_plane()).for_each(|node| simulation.destroy_disk(node.vm));
+            simulation.restore_etcd(&simulation.last_backup()?)?;
+        }
         Work::Scaling => {
             simulation.scale("control-plane", 5)?;
             simulation.scale("workers", 1)?;

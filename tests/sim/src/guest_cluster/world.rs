@@ -1,6 +1,7 @@
 //! The leader, the log and the hosts around the model of kubeadm, in virtual time.
 
 mod restore;
+mod upkeep;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -126,6 +127,7 @@ impl Simulation {
             world.apply_ok(create_image_command(name, number));
         }
         world.apply_ok(create_object("outside", NetworkObjectSpec::AddressPool(pool("192.0.2.10-192.0.2.12"))));
+        world.apply_ok(upkeep::create_backup_pool());
         let mut rng = Rng::new(seed);
         let (port, control) = (Arc::new(Port::new(rng.fork())), TestController::new(&world.cluster, |_, _| {}).control);
         Self {
@@ -157,7 +159,7 @@ impl Simulation {
     }
 
     /// Sends the request of an operator through the real admission.
-    fn ask(&mut self, request: impl AsyncFnOnce(&Control, &Caller) -> Result<Answer, Error>) -> Result<(), String> {
+    pub fn ask(&mut self, request: impl AsyncFnOnce(&Control, &Caller) -> Result<Answer, Error>) -> Result<(), String> {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(|error| error.to_string())?;
         let (controller, caller) =
@@ -169,7 +171,16 @@ impl Simulation {
     }
 
     pub fn create(&mut self, control_plane: u32, workers: u32) -> Result<(), String> {
-        let request = GuestClusterRequest {
+        self.create_with(control_plane, workers, |_| {})
+    }
+
+    pub fn create_with(
+        &mut self,
+        control_plane: u32,
+        workers: u32,
+        change: impl FnOnce(&mut GuestClusterRequest),
+    ) -> Result<(), String> {
+        let mut request = GuestClusterRequest {
             image: OLD_IMAGE.into(),
             control_plane: NodePoolRequest { count: control_plane, ..NodePoolRequest::default() },
             workers: vec![NodePoolRequest { count: workers, ..NodePoolRequest::default() }],
@@ -177,6 +188,7 @@ impl Simulation {
             drain_timeout_ms: Some(DRAIN_TIMEOUT),
             ..GuestClusterRequest::default()
         };
+        change(&mut request);
         self.ask(async |control, caller| control.create_guest_cluster(caller, &target(), &request).await)
     }
 
@@ -303,6 +315,7 @@ impl Simulation {
             && nodes.iter().all(|node| works(&node.vm) && guest.nodes.contains_key(node.name.as_str()))
             && guest.nodes.len() == nodes.len()
             && guest.members.len() == cluster.spec.control_plane.count as usize
+            && guest.holders.iter().eq(cluster.requests.holders.keys())
             && guest.has_addons;
         if is_as_specified { Ok(()) } else { Err(format!("it is called ready, but is {guest:?}: {:?}", self.status())) }
     }
@@ -382,8 +395,9 @@ impl Simulation {
     }
 
     fn commit(&mut self, bodies: Vec<Body>) -> Vec<CommandAnswer> {
-        let is_in_use =
-            self.guest_cluster().is_ok_and(|cluster| cluster.observed.has_been_ready && !cluster.meta.is_deleting());
+        let is_in_use = self.guest_cluster().is_ok_and(|cluster| {
+            cluster.observed.has_been_ready && !cluster.meta.is_deleting() && cluster.requests.restore.is_none()
+        });
         let vm_count = self.state.vms.len();
         let (answers, changes) = apply(&mut self.state, &build_leader_batch(bodies, self.services.wall_clock));
         let mut model = self.port.model();

@@ -20,6 +20,7 @@ function EditLimits({ current: { spec, meta }, onClose }: Closable & { current: 
     bandwidth: bandwidth ? sizeInput(bandwidth) : "",
     mode: spec?.rebalance || RebalanceMode.MANUAL,
     busy: String(spec?.busyCpuPercent ?? ""),
+    external: spec?.migrateExternalAfterMs ? String(spec.migrateExternalAfterMs / 1000n) : "",
   });
   return (
     <ChangeForm
@@ -35,6 +36,7 @@ function EditLimits({ current: { spec, meta }, onClose }: Closable & { current: 
           maxPerHost: read.count(values.host),
           rebalance: values.mode,
           busyCpuPercent: read.optional(read.count, values.busy),
+          migrateExternalAfterMs: (read.optional(read.bigCount, values.external) ?? 0n) * 1000n,
           defaults: {
             streams: spec?.defaults?.streams,
             compression: spec?.defaults?.compression,
@@ -68,6 +70,11 @@ function EditLimits({ current: { spec, meta }, onClose }: Closable & { current: 
         {...bind("mode")}
       />
       <CountField label="Busy above this CPU use, in percent" placeholder="Load is ignored" {...bind("busy")} />
+      <CountField
+        label="Drains migrate VMs with external eviction after, in seconds"
+        placeholder="They wait for the owner"
+        {...bind("external")}
+      />
     </ChangeForm>
   );
 }
@@ -157,6 +164,12 @@ export function Rebalancing() {
                 ],
                 ["Rebalancing", spec?.rebalance === RebalanceMode.AUTOMATIC ? "Automatic" : "Manual"],
                 ["Busy hosts", spec?.busyCpuPercent ? `Above ${spec.busyCpuPercent}% CPU use` : "Load is ignored"],
+                [
+                  "External eviction",
+                  spec?.migrateExternalAfterMs
+                    ? `Migrate after ${duration(Number(spec.migrateExternalAfterMs))}`
+                    : "Wait for the owner",
+                ],
               ]}
             />
           )}

@@ -15,7 +15,8 @@ import { Badge, Card, Code, Grid, Loaded, Meter, Notice, Page, Properties, Table
 import { useOpener } from "../shared/Change";
 import { ActionsMenu, HostLink, textColumn, VmLink } from "../shared/Listing";
 import { Steps } from "../shared/Steps";
-import { PoolForm, RemovePool, Scale, useClusterActions } from "./dialogs";
+import { Backups } from "./backups";
+import { Autoscale, PoolForm, RemovePool, Scale, useClusterActions } from "./dialogs";
 import { ClusterBadge, CONTROL_PLANE, poolsOf } from "./status";
 
 function NodeBadge({ node: { stage, ready } }: { node: GuestNode }) {
@@ -54,6 +55,12 @@ function Pools({ cluster }: { cluster: GuestCluster }) {
             ),
           },
           {
+            key: "range",
+            header: "Scales",
+            optional: true,
+            cell: ({ range }) => (range?.max ? `${range.min} to ${range.max}` : ""),
+          },
+          {
             key: "size",
             header: "Each node",
             grow: 2,
@@ -64,6 +71,8 @@ function Pools({ cluster }: { cluster: GuestCluster }) {
         rowActions={({ name }) => [
           may("vm.create") && may("vm.delete") && { label: "Scale…", onSelect: opener(Scale, { cluster, pool: name }) },
           may("network.create") && { label: "Resize its nodes…", onSelect: opener(PoolForm, { cluster, name }) },
+          may("network.create") &&
+            name !== CONTROL_PLANE && { label: "Scale by itself…", onSelect: opener(Autoscale, { cluster, name }) },
           may("network.create") &&
             name !== CONTROL_PLANE && {
               label: "Remove…",
@@ -107,6 +116,7 @@ function Details({ cluster }: { cluster: GuestCluster }) {
           <Properties
             items={[
               ["API", status?.endpoint && <code>{status.endpoint}</code>],
+              ["Other names of the API", spec?.kubeadm?.apiNames.join(", ")],
               ["Kubernetes", status?.version],
               [
                 "Node image",
@@ -145,6 +155,7 @@ function Details({ cluster }: { cluster: GuestCluster }) {
           empty="No nodes"
         />
       </Card>
+      <Backups cluster={cluster} />
       {nodes
         .filter((node) => node.console)
         .map((node) => (

@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { useLocation } from "wouter";
 
-import { useCan, writeTo } from "@/api";
+import { useCan } from "@/api";
 import {
   type GuestCluster,
   GuestClusterPhase,
@@ -9,6 +9,7 @@ import {
   type GuestClusterSpec,
   type NodePool,
   NodePoolSchema,
+  NodeRangeSchema,
 } from "@/gen/berth/v1/guest_cluster_pb";
 import { duration, plural, sizeInput } from "@/lib/format";
 import { Confirm, FieldRow, FormDialog, type MenuItem, Notice, SelectField, useFields } from "@/ui";
@@ -18,15 +19,13 @@ import { CountField, named, NameField } from "../shared/fields";
 import * as read from "../shared/read";
 import { BLANK_POOL, CONTROL_PLANE_COUNTS, ImageField, SizeFields, sizeOf } from "./CreateCluster";
 import { CONTROL_PLANE, poolsOf } from "./status";
-import { updateSpec, updateStep } from "./update";
+import { target, updateSpec, updateStep } from "./update";
 
 type Props = Closable & { cluster: GuestCluster };
 
 const DAY_MS = 86_400_000;
-
-function target({ meta }: GuestCluster) {
-  return { write: writeTo(meta), project: meta?.project, name: meta?.name };
-}
+/** No account has these names. */
+const [ALL_HOLDERS, ADDON_TOKEN] = [" all", " token"];
 
 function drainText({ spec }: GuestCluster): string {
   return `Pods that have not left after ${duration(spec?.drainTimeoutMs ?? 0)} are deleted with their node, and so is the data on its disk.`;
@@ -187,11 +186,68 @@ function Kubeconfig({ cluster: { meta }, onClose }: Props) {
     >
       <SelectField
         label="Valid for"
-        hint="It has all rights in that cluster, and cannot be revoked. The download is logged."
+        hint="It has all rights in that cluster, until it expires or is revoked. The download is logged."
         options={[1, 7, 30, 90, 365].map((value) => ({ value, label: plural(value, "day") }))}
         {...bind("days")}
       />
     </ChangeForm>
+  );
+}
+
+function Revoke({ cluster, onClose }: Props) {
+  const { values, bind } = useFields({ what: ALL_HOLDERS });
+  const holders = cluster.status?.kubeconfigHolders ?? [];
+  return (
+    <ChangeForm
+      title={`Revoke credentials of ${cluster.meta?.name}`}
+      submit="Revoke"
+      done="Revoking the credentials"
+      method={GuestClusterService.method.revokeGuestCredentials}
+      request={() => ({
+        ...target(cluster),
+        holders: holders.filter((holder) => holder === values.what),
+        allHolders: values.what === ALL_HOLDERS,
+        addonToken: values.what === ADDON_TOKEN,
+      })}
+      onClose={onClose}
+    >
+      <SelectField
+        label="Credentials"
+        options={[
+          { value: ALL_HOLDERS, label: "All kubeconfigs" },
+          ...holders.map((holder) => ({ value: holder, label: `The kubeconfigs of ${holder}` })),
+          { value: ADDON_TOKEN, label: "The token of the add-ons, which get a new one" },
+        ]}
+        {...bind("what")}
+      />
+    </ChangeForm>
+  );
+}
+
+export function Autoscale({ cluster, name, onClose }: Props & { name: string }) {
+  const before = cluster.spec?.workers.find((pool) => pool.name === name)?.range;
+  const { values, bind } = useFields({ min: String(before?.min ?? 1), max: before?.max ? String(before.max) : "" });
+  const edit = (spec: GuestClusterSpec) => {
+    const max = read.optional(read.count, values.max);
+    const range = create(NodeRangeSchema, max ? { min: read.count(values.min), max } : {});
+    return { ...spec, workers: spec.workers.map((pool) => (pool.name === name ? { ...pool, range } : pool)) };
+  };
+  const shown = updateStep(cluster, edit);
+  return (
+    <FormDialog
+      title={`Let ${name} scale by itself`}
+      submit="Save"
+      done={`Changed ${cluster.meta?.name}`}
+      invalid={!shown}
+      equivalent={[shown]}
+      onSubmit={() => updateSpec(cluster, edit)}
+      onClose={onClose}
+    >
+      <FieldRow>
+        <CountField label="At least" required {...bind("min")} />
+        <CountField label="At most" placeholder="Does not scale" {...bind("max")} />
+      </FieldRow>
+    </FormDialog>
   );
 }
 
@@ -229,6 +285,7 @@ export function useClusterActions(): (cluster: GuestCluster) => MenuItem[] {
       mayScale && { label: "Scale…", onSelect: opener(Scale, { cluster }) },
       mayScale && { label: "Upgrade…", onSelect: opener(Upgrade, { cluster }) },
       can("network.create", project) && { label: "Add a pool…", onSelect: opener(PoolForm, { cluster }) },
+      can("secret.reveal", project) && { label: "Revoke credentials…", onSelect: opener(Revoke, { cluster }) },
       can("network.delete", project) && {
         label: "Delete…",
         danger: true,

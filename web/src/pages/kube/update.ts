@@ -13,6 +13,11 @@ const MAX_ATTEMPTS = 10;
 /** May throw `Incomplete`. */
 type Edit = (spec: GuestClusterSpec) => GuestClusterSpec;
 
+/** How a request names the cluster. */
+export function target({ meta }: GuestCluster) {
+  return { write: writeTo(meta), project: meta?.project, name: meta?.name };
+}
+
 function requestFor({ meta, spec }: GuestCluster, edit: Edit) {
   return { project: meta?.project, name: meta?.name, labels: meta?.labels, spec: edit(need(spec)) };
 }

@@ -47,8 +47,8 @@ pub(super) fn complete_without_guest(
     let mut vm = migrating_vm(cluster, migration.vm);
     // As after any eviction, the new host does not know the earlier runs.
     let mut evicted = vm.clone();
-    evicted.evict();
-    vm.power = evicted.power;
+    crate::apply::power::evict(cluster, &mut evicted);
+    (vm.power, vm.evicted_run) = (evicted.power, evicted.evicted_run);
     if let Some(observed) = &mut vm.observed {
         observed.state = DomainState::Stopped(StopReason::Unknown);
     }

@@ -35,11 +35,19 @@ impl CopyRequest {
 
 /// Checks that nothing but its VM may be using a volume, and notes that VM in the job. Returns the volume's file.
 pub(super) fn claim(cluster: &Cluster, job: &mut Job, volume: &Volume) -> Result<Option<DiskFile>, Rejection> {
-    let label = cluster.volume_label(volume);
     // The same answer as for a missing volume, so that other projects stay invisible.
     if volume.meta.project != job.meta.project {
-        return Err(super::not_found("volume", label));
+        return Err(super::not_found("volume", cluster.volume_label(volume)));
     }
+    claim_in_any_project(cluster, job, volume)
+}
+
+pub(super) fn claim_in_any_project(
+    cluster: &Cluster,
+    job: &mut Job,
+    volume: &Volume,
+) -> Result<Option<DiskFile>, Rejection> {
+    let label = cluster.volume_label(volume);
     check_no_job(cluster, volume.uid())?;
     if let Some(host) = cluster.stale_writer_of(volume, None) {
         let host = &host.meta.name;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_model::storage::{DiskFile, Job, JobAction, Pool, PoolKind};
+use berth_model::storage::{DiskFile, Job, JobAction, Pool, PoolKind, VolumeRole};
 use berth_model::vm::{Vm, VmSpec};
 use berth_model::volume::{Disk, IoLimits, Volume, VolumeSource, VolumeSpec};
 use berth_model::{Meta, Name, VmUid, VolumeUid};
@@ -67,7 +67,8 @@ pub(super) fn vm(
     let mut volumes = vec![(boot_disk, content_of(VolumeUid(original.0)))];
     for (number, disk) in disks.iter().enumerate() {
         let copy_name = format!("{name}-{}", disk.name);
-        let copy_name: Name = copy_name.parse().map_err(|_| {
+        let parsed = if cluster.has_volumes_like_claims() { Name::subdomain(&copy_name) } else { copy_name.parse() };
+        let copy_name = parsed.map_err(|_| {
             refused(format!("the copy of volume {} would be named {copy_name}, which is too long", disk.name))
         })?;
         let meta = Meta::new(project.clone(), copy_name.clone(), derive_uid(new.uid, "volume", number), at);
@@ -104,6 +105,11 @@ fn take_over(
     if volume.holder.is_some() || cluster.stale_writer_of(&volume, None).is_some() {
         return Err(refused(format!("volume {name} cannot become a boot disk: a VM may be using it")));
     }
+    // Hosts remove the file with the UID of a VM when that VM leaves them, unless it has this volume's UID.
+    let first_owner = volume.storage.file.filter(|file| Cluster::former_boot_disk_uid(*file) == uid).map(VmUid);
+    if first_owner.is_some_and(|vm| cluster.vms.contains_key(&vm) || cluster.unfenced_hosts.contains_key(&vm)) {
+        return Err(refused(format!("volume {name} cannot become a boot disk while its former VM exists; copy it")));
+    }
     check_matches(&boot_disk.spec, &volume.spec)?;
     copy::check_growth(cluster, &volume, boot_disk.spec.size)?;
     cluster.remove_volume(changes, uid);
@@ -111,6 +117,9 @@ fn take_over(
     volume.storage.file = volume.storage.file.or(Some(uid.0));
     volume.storage.is_retained = boot_disk.storage.is_retained || volume.is_delete_protected();
     volume.meta.uid = boot_disk.meta.uid;
+    if volume.storage.role != VolumeRole::UnusedCopy {
+        volume.storage.role = VolumeRole::Plain;
+    }
     cluster.put_volume(changes, Volume { spec: boot_disk.spec, holder: boot_disk.holder, ..volume });
     Ok(())
 }
@@ -144,7 +153,10 @@ fn find_original(
         VolumeContent::Spec => Ok(Original::default()),
         VolumeContent::Volume(uid) => {
             let volume = find_volume(cluster, *uid, Precondition::default())?;
-            let file = copy::claim(cluster, job, &volume)?;
+            // Its rights were checked in the project of the original.
+            let is_open = cluster.has_volumes_like_claims() && job.action == JobAction::Fill { new_vm: None };
+            let claim = if is_open { copy::claim_in_any_project } else { copy::claim };
+            let file = claim(cluster, job, &volume)?;
             check_matches(spec, &volume.spec)?;
             let pool = Some(volume.storage.pool_name().clone());
             let class = volume.storage.class.filter(|class| cluster.class_spec(class).is_some());
@@ -213,7 +225,10 @@ fn fill(
     }
     copy::plan(cluster, &mut job, requests)?;
     for (volume, copy) in copied.into_iter().zip(&job.copies) {
-        let volume = job::with_file(cluster, volume, &copy.target);
+        let mut volume = job::with_file(cluster, volume, &copy.target);
+        if cluster.remembers_evictions() && volume.holder.is_none() && volume.host.is_some() {
+            volume.storage.role = VolumeRole::UnusedCopy;
+        }
         cluster.put_volume(changes, volume);
     }
     job::start(cluster, changes, job).map(drop)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_model::host::{Eviction, Host};
-use berth_model::storage::{CopiedDisk, DiskFile, Job, JobAction, JobResult, Snapshot};
+use berth_model::storage::{CopiedDisk, DiskFile, Job, JobAction, JobResult, Snapshot, VolumeRole};
 use berth_model::vm::Vm;
 use berth_model::volume::Volume;
 use berth_model::{Bytes, HostUid, Meta, Name, Stamp, Uid, VmUid, VolumeUid};
@@ -69,6 +69,7 @@ pub(in crate::apply) fn delete_file(cluster: &mut Cluster, changes: &mut Vec<Cha
 pub(in crate::apply) fn remove_vm(cluster: &mut Cluster, changes: &mut Vec<Change>, uid: VmUid) {
     let Some(vm) = cluster.remove_vm(changes, uid) else { return };
     release_boot_disk(cluster, changes, &vm);
+    super::roles::delete_former_boot_disks(cluster, changes, &vm);
     for volume in vm.all_volumes() {
         if let Some(volume) = cluster.volumes.get(&volume) {
             let free = Volume { holder: None, ..Volume::clone(volume) };
@@ -90,7 +91,7 @@ fn release_boot_disk(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm) 
         {
             volume.meta.name = name;
         }
-        volume.storage.next_host = None;
+        (volume.storage.next_host, volume.storage.role) = (None, VolumeRole::Plain);
         cluster.put_volume(changes, Volume { holder: None, ..volume });
     } else if let Some(file) = cluster.volume_file(&volume) {
         delete_file(cluster, changes, &vm.meta.project, file);
@@ -192,6 +193,10 @@ fn switch_volumes(cluster: &mut Cluster, changes: &mut Vec<Change>, job: &Job, d
         let old_file = cluster.volume_file(before).filter(|file| file.id != copy.target.id);
         let mut volume = with_file(cluster, Volume::clone(before), &copy.target);
         volume.storage.provenance = Some(copied.provenance.clone());
+        let stays_ordinary = volume.storage.role == VolumeRole::OrdinaryBootDisk && job.action != JobAction::Restore;
+        if !stays_ordinary && !matches!(job.action, JobAction::Fill { .. }) {
+            volume.storage.role = VolumeRole::Plain;
+        }
         if let JobAction::Move { class: Some(class) } = &job.action {
             volume.storage.class = Some(class.clone());
         }
@@ -211,12 +216,19 @@ pub(in crate::apply) fn leave_host(
     with_disk: bool,
 ) {
     crate::apply::migration::end_for_vm(cluster, changes, vm, "the VM was moved to another host");
-    let Some(mut vm) = cluster.vms.get(&vm).map(|vm| Vm::clone(vm)) else { return };
-    if let Some(boot_disk) = cluster.volume(VolumeUid(vm.meta.uid)) {
+    if !cluster.vms.contains_key(&vm) {
+        return;
+    }
+    if let Some(boot_disk) = cluster.volume(VolumeUid(vm.0)) {
         let mut boot_disk = boot_disk.into_owned();
         boot_disk.storage.next_host = next_host;
         cluster.put_volume(changes, boot_disk);
     }
+    end_placement(cluster, changes, vm, with_disk);
+}
+
+pub(super) fn end_placement(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: VmUid, with_disk: bool) {
+    let Some(mut vm) = cluster.vms.get(&vm).map(|vm| Vm::clone(vm)) else { return };
     let Some(assignment) = vm.assignment.clone() else { return };
     if let Some(host) = cluster.hosts.get(&assignment.host) {
         let mut host = Host::clone(host);
@@ -227,7 +239,7 @@ pub(in crate::apply) fn leave_host(
         host.evictions.sort_by_key(|eviction| eviction.vm);
         cluster.put_host(changes, host);
     }
-    vm.evict();
+    crate::apply::power::evict(cluster, &mut vm);
     crate::apply::hotplug::free_detached_volumes(cluster, changes, &std::mem::take(&mut vm.detaching));
     cluster.put_vm(changes, |_| vm);
 }
@@ -248,9 +260,9 @@ fn fail(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job, message: Str
                 cluster.set_snapshot(changes, key, None);
             }
         }
+        JobAction::Move { .. } => super::roles::give_up_move(cluster, changes, &job),
         JobAction::Import { .. }
         | JobAction::Restore
-        | JobAction::Move { .. }
         | JobAction::MoveVm
         | JobAction::Verify
         | JobAction::Delete { .. } => {}

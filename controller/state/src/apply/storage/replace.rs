@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_model::storage::{Job, JobAction, JobResult, PoolKind};
+use berth_model::storage::{Job, JobAction, JobResult, PoolKind, VolumeRole};
 use berth_model::vm::{DomainState, RunStrategy, StopReason, Vm};
 use berth_model::volume::Volume;
 use berth_model::{Bytes, HostUid, Name, Uid, VmUid, VolumeUid};
@@ -47,6 +47,9 @@ pub(super) fn move_volume(
         volume.storage.set_pool(&target);
         volume.storage.class = class.cloned().or(volume.storage.class);
         volume.host = host.or(volume.host);
+        if host.is_some() && volume.storage.role == VolumeRole::UnusedCopy {
+            volume.storage.role = VolumeRole::Plain;
+        }
         cluster.put_volume(changes, volume);
         let outcome = job::start(cluster, changes, job.clone())?;
         job::end(cluster, changes, job, JobResult::Done);

@@ -10,6 +10,7 @@ use berth_stored::{stored_enum, stored_struct};
 use ipnet::Ipv4Net;
 
 use super::Tags;
+use super::backup::Retention;
 use super::meta::{Meta, Precondition};
 use super::placement::Rules;
 
@@ -25,6 +26,13 @@ stored_enum! {
         Delete { project: Name, name: Name, expect: Precondition },
         Note { project: Name, name: Name, nodes: Vec<GuestNode>, observed: ObservedGuestCluster, expect: Precondition },
         Remove { project: Name, name: Name, expect: Precondition },
+        #[since(4)] Request { project: Name, name: Name, uid: Uid, request: GuestRequest, expect: Precondition },
+    }
+    GuestRequest = model::GuestRequest {
+        AddHolder { holder: String, id: String },
+        Revoke { holders: Vec<String>, token: bool },
+        BackUp,
+        Restore(backup: EtcdBackup),
     }
 }
 
@@ -41,7 +49,28 @@ stored_struct! {
         labels: BTreeMap<String, String>,
         taints: Vec<NodeTaint>,
     }
-    NodePool = model::NodePool { name: Name, count: u32, template: NodeTemplate }
+    NodeRange = model::NodeRange { min: u32, max: u32 }
+    NodePool = model::NodePool {
+        name: Name, count: u32, template: NodeTemplate;
+        #[tag(1610, since = 4)] range: Option<NodeRange>,
+    }
+    KubeadmSettings = model::KubeadmSettings {
+        api_names: Vec<String>, flags: BTreeMap<String, String>, files: Vec<AddonFile>,
+    }
+    EtcdBackupSpec = model::EtcdBackupSpec { pool: Name, every: Millis, retention: Retention }
+    EtcdBackup = model::EtcdBackup {
+        pool: Name, saved_at: Timestamp, size: Bytes, sha256: String, version: String, is_before_upgrade: bool,
+    }
+    ObservedBackups = model::ObservedBackups {
+        last: Option<EtcdBackup>, answered: u32, before_image: Option<Name>, problem: String,
+    }
+    GuestRequests = model::GuestRequests {
+        holders: BTreeMap<String, String>,
+        holders_generation: u32,
+        token_generation: u32,
+        backups: u32,
+        restore: Option<EtcdBackup>,
+    }
     GuestNetworking = model::GuestNetworking {
         node_subnet: Ipv4Net,
         pod_subnet: Ipv4Net,
@@ -67,7 +96,9 @@ stored_struct! {
         ssh_keys: Vec<String>,
         is_slow: bool,
         replace_after: Millis,
-        drain_timeout: Millis,
+        drain_timeout: Millis;
+        #[tag(1611, since = 4)] kubeadm: KubeadmSettings,
+        #[tag(1612, since = 4)] etcd_backups: Option<EtcdBackupSpec>,
     }
     GuestNode = model::GuestNode {
         name: Name,
@@ -85,7 +116,8 @@ stored_struct! {
         version: String,
         waits_for: String,
         has_failed: bool,
-        console: String,
+        console: String;
+        #[tag(1613, since = 4)] settings: u64,
     }
     ObservedGuestCluster = model::ObservedGuestCluster {
         generation: Generation,
@@ -95,9 +127,12 @@ stored_struct! {
         addons_applied_with: String,
         addons_wait_for: String,
         obstacle: String,
-        is_settled: bool,
+        is_settled: bool;
+        #[tag(1614, since = 4)] backups: ObservedBackups,
+        #[tag(1615, since = 4)] bound_holders: u32,
     }
     GuestCluster = model::GuestCluster {
-        meta: Meta, spec: GuestClusterSpec, nodes: Vec<GuestNode>, observed: ObservedGuestCluster,
+        meta: Meta, spec: GuestClusterSpec, nodes: Vec<GuestNode>, observed: ObservedGuestCluster;
+        #[tag(1616, since = 4)] requests: GuestRequests,
     }
 }

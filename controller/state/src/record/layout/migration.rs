@@ -1,7 +1,7 @@
 //! Layouts of migrations and their settings, and of the commands about them.
 
 use berth_model as model;
-use berth_model::{Epoch, HostUid, Name, Timestamp, Uid, VmUid, VolumeUid};
+use berth_model::{Epoch, HostUid, Millis, Name, Timestamp, Uid, VmUid, VolumeUid};
 use berth_stored::layout::mobility::{MigrationFigures, MigrationMethod, MigrationSettings, MigrationState};
 use berth_stored::layout::vm::Resources;
 use berth_stored::{stored_enum, stored_struct};
@@ -66,7 +66,8 @@ stored_struct! {
     }
     MigrationLimits = model::mobility::MigrationLimits { per_cluster: u32, per_host: u32 }
     ClusterMobilitySpec = model::mobility::ClusterMobilitySpec {
-        limits: MigrationLimits, defaults: MigrationOverrides, rebalance: RebalanceMode, busy_cpu_percent: Option<u32>,
+        limits: MigrationLimits, defaults: MigrationOverrides, rebalance: RebalanceMode, busy_cpu_percent: Option<u32>;
+        #[tag(1622, since = 4)] migrate_external_after: Option<Millis>,
     }
     ClusterMobility = model::mobility::ClusterMobility {
         meta: Meta, spec: ClusterMobilitySpec, failover: FailoverSettings, suspended_until: Option<Timestamp>;

@@ -60,6 +60,7 @@ stored_enum! {
         Copied { disks: Vec<CopiedDisk>, consistency: SnapshotConsistency },
         Failed { message: String },
     }
+    VolumeRole = model::storage::VolumeRole { Plain, UnusedCopy, OrdinaryBootDisk, FormerBootDisk(vm: VmUid) }
     VolumeContent = crate::storage::VolumeContent {
         Spec, Volume(volume: VolumeUid), Snapshot { name: Name, volume: VolumeUid },
     }
@@ -132,7 +133,8 @@ stored_struct! {
         is_standalone: bool,
         provenance: Option<Provenance>,
         is_retained: bool,
-        next_host: Option<HostUid>,
+        next_host: Option<HostUid>;
+        #[tag(1621, since = 4)] role: VolumeRole,
     }
     ImageImport = model::storage::ImageImport {
         source: ImageSource, checksum: Option<Checksum>, secret: Option<SecretRef>,

@@ -86,6 +86,7 @@ stored_struct! {
         unplaced: Option<Unplaced>,
         observed: Option<Observed>;
         #[tag(1010, since = 3)] protected_since: Revision,
+        #[tag(1620, since = 4)] evicted_run: Option<StopReason>,
     }
     // A VM never has a requested address. A command that has one is wrapped in `BodyV2::WithAddresses`.
     #[omit(v4)]

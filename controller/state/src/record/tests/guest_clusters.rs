@@ -1,10 +1,12 @@
 //! Bytes of guest clusters and their commands.
 
 use berth_model::guest_cluster::{
-    AddonFile, Addons, GuestCluster, GuestClusterSpec, GuestNetworking, GuestNode, NodePool, NodeStage, NodeTemplate,
+    AddonFile, Addons, EtcdBackup, EtcdBackupSpec, GuestCluster, GuestClusterSpec, GuestNetworking, GuestNode,
+    GuestRequest, GuestRequests, KubeadmSettings, NodePool, NodeRange, NodeStage, NodeTemplate, ObservedBackups,
     ObservedGuestCluster, PodNetwork,
 };
 use berth_model::placement::Rules;
+use berth_model::storage::Retention;
 use berth_model::testing::{NOW, meta, name, operator_actor, vm_uid};
 use berth_model::vm::Performance;
 use berth_model::{Bytes, Generation, Millis};
@@ -29,7 +31,7 @@ fn sample() -> GuestCluster {
         labels: [("tier".into(), "gpu".into())].into(),
         taints: vec!["gpu=yes:NoExecute".parse().unwrap()],
     };
-    let pool = |pool_name, count| NodePool { name: name(pool_name), count, template: template.clone() };
+    let pool = |pool_name, count| NodePool { name: name(pool_name), count, template: template.clone(), range: None };
     let spec = GuestClusterSpec {
         image: name("kube-2"),
         control_plane: pool("control-plane", 3),
@@ -53,6 +55,8 @@ fn sample() -> GuestCluster {
         is_slow: true,
         replace_after: Millis::seconds(300),
         drain_timeout: Millis::seconds(600),
+        kubeadm: KubeadmSettings::default(),
+        etcd_backups: None,
     };
     let node = GuestNode {
         name: name("prod-gpu-x7k2m"),
@@ -71,6 +75,7 @@ fn sample() -> GuestCluster {
         waits_for: "a pod stays".into(),
         has_failed: false,
         console: "login:".into(),
+        settings: 0,
     };
     let observed = ObservedGuestCluster {
         generation: Generation(4),
@@ -81,13 +86,30 @@ fn sample() -> GuestCluster {
         addons_wait_for: "CoreDNS".into(),
         obstacle: "the quota".into(),
         is_settled: false,
+        ..ObservedGuestCluster::default()
     };
-    GuestCluster { meta: meta(vm_uid(5).0, "prod"), spec, nodes: vec![node], observed }
+    GuestCluster { nodes: vec![node], observed, ..GuestCluster::new(meta(vm_uid(5).0, "prod"), spec) }
+}
+
+fn encode_command(command: GuestClusterCommand, version: u32) -> (String, Vec<u8>) {
+    let (label, body) = (command.name().to_owned(), Body::from(command));
+    assert_eq!(body.required_cluster_version(), version);
+    let batch = Batch { proposed_at: NOW, commands: vec![Command { request: None, actor: operator_actor(), body }] };
+    let bytes = encode_batch(&batch).unwrap();
+    assert_eq!(decode_batch(&bytes).unwrap(), batch);
+    (label, bytes)
+}
+
+fn encode_object(cluster: GuestCluster) -> (String, Vec<u8>) {
+    let object = StoredObject::GuestCluster(Box::new(cluster));
+    let bytes = object.clone().encode();
+    assert_eq!(StoredObject::decode(ObjectKind::GuestCluster, &bytes).unwrap(), object);
+    ("prod".into(), bytes)
 }
 
 #[test]
 fn guest_clusters_golden_bytes() {
-    let GuestCluster { meta, spec, nodes, observed } = sample();
+    let GuestCluster { meta, spec, nodes, observed, .. } = sample();
     let (project, name, labels, expect) =
         (|| meta.project.clone(), || meta.name.clone(), &meta.labels, Precondition::default());
     let mut written = Vec::new();
@@ -104,19 +126,59 @@ fn guest_clusters_golden_bytes() {
         GuestClusterCommand::Note { project: project(), name: name(), nodes, observed, expect },
         GuestClusterCommand::Remove { project: project(), name: name(), expect },
     ] {
-        let (label, body) = (command.name().to_owned(), Body::from(command));
-        assert_eq!(body.required_cluster_version(), 3);
-        let batch =
-            Batch { proposed_at: NOW, commands: vec![Command { request: None, actor: operator_actor(), body }] };
-        let bytes = encode_batch(&batch).unwrap();
-        assert_eq!(decode_batch(&bytes).unwrap(), batch);
-        written.push((label, bytes));
+        written.push(encode_command(command, 3));
     }
-    let object = StoredObject::GuestCluster(Box::new(sample()));
-    let bytes = object.clone().encode();
-    assert_eq!(StoredObject::decode(ObjectKind::GuestCluster, &bytes).unwrap(), object);
-    written.push(("prod".into(), bytes));
+    written.push(encode_object(sample()));
     assert_golden("cluster-3-guest-clusters.hex", GOLDEN, &written);
+}
+
+#[test]
+fn settings_backups_and_requests_golden_bytes() {
+    let mut cluster = sample();
+    let backup = EtcdBackup {
+        pool: name("vault"),
+        saved_at: NOW,
+        size: Bytes::mib(3),
+        sha256: "ab".into(),
+        version: "v1.34.3".into(),
+        is_before_upgrade: true,
+    };
+    cluster.spec.workers[0].range = Some(NodeRange { min: 1, max: 9 });
+    cluster.spec.kubeadm = KubeadmSettings {
+        api_names: vec!["api.example".into()],
+        flags: [("etcd/a".into(), "b".into())].into(),
+        files: vec![AddonFile { name: name("audit"), secret: name("prod-addon-2") }],
+    };
+    let retention = Retention { last: 1, daily: 2, weekly: 3, monthly: 4 };
+    cluster.spec.etcd_backups = Some(EtcdBackupSpec { pool: name("vault"), every: Millis::seconds(60), retention });
+    cluster.nodes[0].settings = 7;
+    cluster.observed.bound_holders = 1;
+    cluster.observed.backups = ObservedBackups {
+        last: Some(backup.clone()),
+        answered: 2,
+        before_image: Some(name("kube-2")),
+        problem: "full".into(),
+    };
+    cluster.requests = GuestRequests {
+        holders: [("ada".into(), "1".into())].into(),
+        holders_generation: 3,
+        token_generation: 4,
+        backups: 5,
+        restore: Some(backup.clone()),
+    };
+    let mut written = Vec::new();
+    for request in [
+        GuestRequest::AddHolder { holder: "ada".into(), id: "1".into() },
+        GuestRequest::Revoke { holders: vec!["ada".into()], token: true },
+        GuestRequest::BackUp,
+        GuestRequest::Restore(backup),
+    ] {
+        let (project, name, uid) = (cluster.meta.project.clone(), cluster.meta.name.clone(), cluster.meta.uid);
+        let command = GuestClusterCommand::Request { project, name, uid, request, expect: Precondition::default() };
+        written.push(encode_command(command, 4));
+    }
+    written.push(encode_object(cluster));
+    assert_golden("cluster-4-guest-clusters.hex", include_str!("../golden/cluster-4-guest-clusters.hex"), &written);
 }
 
 #[test]

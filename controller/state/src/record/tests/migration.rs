@@ -37,6 +37,7 @@ fn settings_commands() -> [Body; 2] {
         defaults: OVERRIDES,
         rebalance: RebalanceMode::Automatic,
         busy_cpu_percent: Some(85),
+        migrate_external_after: None,
     };
     [
         MigrationCommand::PutPolicy {

@@ -120,7 +120,7 @@ fn every_command() -> Vec<Body> {
 
 /// A state with a job of every kind.
 fn world_with_all_jobs() -> World {
-    let (mut world, expect) = (World::with_pools(), Precondition::default());
+    let (mut world, expect) = (World::with_pools_at(3), Precondition::default());
     let vm = world.add_vm(1, VmSpec { run: RunStrategy::Halted, ..vm_spec(1, Bytes::mib(64)) });
     world.assign(vm, host_uid(1), [2], 0);
     world.report_vm_state(1, vm, DomainState::Stopped(StopReason::NeverStarted));

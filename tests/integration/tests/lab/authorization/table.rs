@@ -471,6 +471,26 @@ pub(super) fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, St
             Operators,
             GetKubeconfigRequest { project: project.clone(), name: new() }
         ),
+        row!(
+            "GuestClusterService/RevokeGuestCredentials",
+            Operators,
+            RevokeGuestCredentialsRequest { project: project.clone(), name: new(), all_holders: true }
+        ),
+        row!(
+            "GuestClusterService/BackUpGuestCluster",
+            Operators,
+            BackUpGuestClusterRequest { project: project.clone(), name: new() }
+        ),
+        row!(
+            "GuestClusterService/ListEtcdBackups",
+            Readers,
+            ListEtcdBackupsRequest { project: project.clone(), name: new() }
+        ),
+        row!(
+            "GuestClusterService/RestoreGuestCluster",
+            Operators,
+            RestoreGuestClusterRequest { project: project.clone(), name: new() }
+        ),
         row!("SessionService/CreateLoginLink", Members, CreateLoginLinkRequest { hash: vec![7; 32] }),
         row!("SessionService/ListSessions", Members, ListSessionsRequest {}),
         // Everybody may log out. The tests of the state show who may end the sessions of others.

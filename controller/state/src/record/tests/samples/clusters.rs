@@ -32,6 +32,7 @@ pub(crate) fn cluster_with_all_objects() -> Cluster {
         unplaced: None,
         observed: Some(rich_observed()),
         protected_since: berth_model::Revision(0),
+        evicted_run: None,
     };
     let refusals = vec![(name("h1"), "is cordoned".into())];
     let unplaced = Some(Unplaced { since: NOW, hosts: 1, refusals });

@@ -1,6 +1,4 @@
-//! What is rendered for a cluster. The module `soak` gives it to a real Kubernetes.
-
-mod soak;
+//! What is rendered for a cluster, and its script. `./x soak guest-cluster` gives them to a real Kubernetes.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -10,30 +8,25 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use berth_model::guest_cluster::{
-    Addons, GuestClusterSpec, GuestNetworking, NodePool, NodeStage, NodeTemplate, ObservedGuestCluster, PodNetwork,
+    Addons, GuestClusterSpec, GuestNetworking, KubeadmSettings, NodePool, NodeRange, NodeStage, NodeTemplate,
+    PodNetwork,
 };
 use berth_model::placement::Rules;
-use berth_model::session::UserData;
+
 use berth_model::testing::{meta, name, vm, vm_spec};
 use berth_model::vm::Performance;
 use berth_model::{Bytes, Millis};
 use serde_json::Value;
-use tokio::net::TcpStream;
 
 use super::*;
 
-/// The machines of `soak`, by their VMs.
-#[derive(Default)]
-struct Machines(BTreeMap<VmUid, Ipv4Addr>);
+/// Reaches no VM and no pool.
+struct Machines;
 
 #[async_trait]
 impl Infrastructure for Machines {
-    async fn connect(&self, vm: VmUid, port: u16) -> Result<DuplexStream, String> {
-        let address = *self.0.get(&vm).ok_or("its VM does not exist")?;
-        let mut stream = TcpStream::connect((address, port)).await.map_err(|error| error.to_string())?;
-        let (near, mut far) = tokio::io::duplex(4096);
-        tokio::spawn(async move { tokio::io::copy_bidirectional(&mut stream, &mut far).await });
-        Ok(near)
+    async fn connect(&self, _: VmUid, _: u16) -> Result<DuplexStream, String> {
+        Err("its VM does not exist".into())
     }
 
     async fn read_console(&self, _: VmUid) -> Result<Vec<u8>, String> {
@@ -50,6 +43,16 @@ impl Infrastructure for Machines {
 
     fn controller_authorities(&self) -> Option<String> {
         Some("authorities".into())
+    }
+
+    fn autoscaler_certificate(&self, name: &str) -> Result<IssuedCertificate, String> {
+        let identity = berth_pki::Identity::new("own", berth_pki::Role::Autoscaler, name).unwrap();
+        let (ca_pem, cert_pem) = ("authorities".into(), "certificate".into());
+        Ok(IssuedCertificate { identity, ca_pem, cert_pem, key_pem: "key".to_owned().into() })
+    }
+
+    async fn call_pool(&self, _: &Name, _: Uid, _: EtcdAction) -> Result<Vec<UserData>, String> {
+        Err("there is no pool".into())
     }
 }
 
@@ -70,7 +73,7 @@ fn access(change: impl FnOnce(&mut GuestCluster)) -> GuestAccess {
         labels: [("node-role.kubernetes.io/edge".into(), "true".into())].into(),
         taints: vec!["edge=no:PreferNoSchedule".parse().unwrap()],
     };
-    let pool = |pool, count| NodePool { name: name(pool), count, template: template.clone() };
+    let pool = |pool, count| NodePool { name: name(pool), count, template: template.clone(), range: None };
     let node = |position| GuestNode {
         name: name(&format!("{}-{position}", if position < 3 { "cp" } else { "worker" })),
         vm: vm_of(position).uid(),
@@ -88,6 +91,7 @@ fn access(change: impl FnOnce(&mut GuestCluster)) -> GuestAccess {
         waits_for: String::new(),
         has_failed: false,
         console: String::new(),
+        settings: 0,
     };
     let spec = GuestClusterSpec {
         image: name("kube-node"),
@@ -111,17 +115,20 @@ fn access(change: impl FnOnce(&mut GuestCluster)) -> GuestAccess {
         is_slow: false,
         replace_after: Millis::seconds(300),
         drain_timeout: Millis::seconds(300),
+        kubeadm: KubeadmSettings::default(),
+        etcd_backups: None,
     };
     let nodes = (0..4).map(node).collect();
-    let mut cluster =
-        GuestCluster { meta: meta(vm_of(9).meta.uid, "no"), spec, nodes, observed: ObservedGuestCluster::default() };
+    let mut cluster = GuestCluster { nodes, ..GuestCluster::new(meta(vm_of(9).meta.uid, "no"), spec) };
     change(&mut cluster);
-    let keys = UserData(Port(Machines::default()).make_keys(&cluster, now()).unwrap());
+    let keys = UserData(Port(Machines).make_keys(&cluster, now()).unwrap());
     GuestAccess { cluster: Arc::new(cluster), keys }
 }
 
 fn cloud_config(access: &GuestAccess, position: usize) -> Value {
-    let text = Port(Machines::default()).user_data(access, &access.cluster.nodes[position], 1450).unwrap();
+    let facts =
+        BootFacts { mtu: 1450, files: vec![(name("audit"), UserData(b"rules: []".to_vec()))], oldest_etcd: None };
+    let text = Port(Machines).user_data(access, &access.cluster.nodes[position], &facts).unwrap();
     assert!(text.starts_with(b"#cloud-config\n") && text.is_ascii());
     serde_saphyr::from_slice(&text).unwrap()
 }
@@ -183,8 +190,8 @@ fn image_without_kubeadm_says_so() {
 }
 
 /// Runs the real script on a machine that has these files, with programs that only note their arguments. kubeadm's `init` and
-/// `join` end with `status`. Returns their calls and those of `reset`, and the console.
-fn run_script(role: &str, files: &[&str], status: u8) -> (String, NodeConsole) {
+/// `join` end with `status`, and `more` are further settings. Returns their calls and those of `reset`, and the console.
+fn run_script(role: &str, files: &[&str], more: &str, status: u8) -> (String, NodeConsole) {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().to_str().unwrap();
     let write = |path: &str, text: &str| {
@@ -197,22 +204,67 @@ fn run_script(role: &str, files: &[&str], status: u8) -> (String, NodeConsole) {
     // Functions take precedence over programs. `timeout` stands for the API server, which answers all but a founder.
     let settings = format!(
         "ROLE={role} FOUND_UNTIL=9999999999 API_ADDRESS= API_PORT= TOKEN_ID=own POD_PREFIX= CLUSTER_MINOR= IS_SLOW=false
+        HAS_FALSE_LEARNERS=false BACKUP_SHA256= ETCD=3.5.16-0
         for name in kubelet containerd modprobe sysctl systemctl sync; do eval \"$name() {{ :; }}\"; done
         timeout() {{ [ $ROLE != founder ]; }}
         kubeadm() {{ case \"$1 $2\" in
             version*) echo v1.34.0 ;;
             token*) echo own.secret ;;
+            config*) echo own/kube-scheduler:v1.34.0; echo own/etcd:$ETCD ;;
             reset*) echo reset >> {root}/calls ;;
             *--config) echo $1 >> {root}/calls; return {status} ;;
-        esac; }}"
+        esac; }}
+        {more}"
     );
     write("etc/berth/node/settings", &settings);
     let moved = |script: String, path: &str| script.replace(path, &format!("{root}{path}"));
-    let script = ["/etc/", "/var/lib/", "/dev/ttyS0"].into_iter().fold(include_str!("../node.sh").to_owned(), moved);
+    let script = ["/etc/", "/var/", "/dev/ttyS0"].into_iter().fold(include_str!("node.sh").to_owned(), moved);
     let output = Command::new("bash").args(["-c", &script]).output().unwrap();
     assert_eq!(output.status.code(), Some(status.into()), "{output:?}");
     let read = |path| std::fs::read_to_string(dir.path().join(path)).unwrap();
     (read("calls").trim().replace('\n', " "), console::parse(read("dev/ttyS0").as_bytes()))
+}
+
+#[test]
+fn script_gives_up_before_it_joins_etcd() {
+    let refusing = "ctr() { echo 'Error: unknown flag: --x'; [ $3 = images ]; }";
+    for (file, more, failure) in [
+        ("etc/berth/node/flags/kube-scheduler", refusing, "kube-scheduler refuses its flags: unknown flag: --x"),
+        ("other", "HAS_FALSE_LEARNERS=true ETCD=3.6.5-0", "the image has etcd 3.6"),
+    ] {
+        let (calls, console) = run_script("control-plane", &[file], more, 78);
+        assert!(
+            calls.is_empty() && console.failure.as_ref().is_some_and(|text| text.starts_with(failure)),
+            "{console:?}"
+        );
+    }
+    assert_eq!(run_script("control-plane", &[], "HAS_FALSE_LEARNERS=true ETCD=3.5.26-0", 0).0, "join");
+}
+
+#[test]
+fn settings_reach_only_the_nodes_that_they_concern() {
+    let flags = [
+        ("kube-apiserver/audit-policy-file", "/etc/kubernetes/berth/audit"),
+        ("kubelet/max-pods", "20"),
+        ("etcd/log-level", "\""),
+    ];
+    let access = access(|cluster| {
+        cluster.spec.kubeadm.flags = flags.map(|(key, value)| (key.into(), value.into())).into();
+        cluster.spec.kubeadm.api_names = vec!["api.example".into()];
+    });
+    let (founder, worker) = (files(&access, 0), files(&access, 3));
+    let documents: Vec<Value> = serde_saphyr::from_multiple(&founder["/etc/berth/node/init.yaml.start"]).unwrap();
+    let server = &documents[2]["apiServer"];
+    assert_eq!(
+        (&server["certSANs"][0], &server["extraArgs"][0]["name"]),
+        (&"api.example".into(), &"audit-policy-file".into())
+    );
+    assert_eq!(server["extraVolumes"][0]["hostPath"], "/etc/kubernetes/berth");
+    assert_eq!(founder["/etc/kubernetes/berth/audit"], "rules: []");
+    assert!(founder["/etc/berth/node/patches/etcd1+json.json"].contains(r#""--log-level=\"""#));
+    assert!(
+        worker["/etc/berth/node/join.yaml"].contains("max-pods") && worker.keys().all(|path| !path.contains("audit"))
+    );
 }
 
 #[test]
@@ -230,7 +282,7 @@ fn script_never_resets_a_member_of_etcd() {
         ("worker", &[begun], "reset join"),
     ] {
         for status in [0, 1] {
-            let (calls, console) = run_script(role, files, status);
+            let (calls, console) = run_script(role, files, "", status);
             assert_eq!((calls.as_str(), console.has_kubeadm_ended()), (expected, status == 0), "{role} {files:?}");
         }
     }
@@ -270,11 +322,15 @@ fn node_knows_the_oldest_version_of_the_control_plane() {
 #[test]
 fn every_image_of_an_addon_can_be_replaced() {
     let own = Addons::COMPONENTS.map(|component| (component.to_owned(), format!("own/{component}")));
-    let access = access(|cluster| cluster.spec.addons.images = own.clone().into());
-    let machines = Machines::default();
+    let access = access(|cluster| {
+        cluster.spec.addons.images = own.clone().into();
+        cluster.spec.workers[0].range = Some(NodeRange { min: 0, max: 2 });
+    });
+    let (endpoints, token) = (Machines.controller_endpoints(), UserData(b"token".into()));
+    let way = berth_control::guest_cluster::AddonAccess { endpoints, token, autoscaler_name: "a".into() };
     let render = |has_snapshots| {
-        let addons =
-            addons::built_in(&Call::new(&machines, &access).unwrap(), &UserData(b"token".into()), has_snapshots);
+        let found = addons::Found { has_snapshots, has_earlier_driver: true };
+        let addons = addons::built_in(&Call::new(&Machines, &access).unwrap(), &way, found);
         addons.unwrap().into_iter().flat_map(|(_, objects)| objects).collect::<Value>().to_string()
     };
     let all = render(true);
