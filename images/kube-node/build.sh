@@ -43,7 +43,9 @@ add_kubernetes() {
     for program in kube-apiserver kube-controller-manager kube-scheduler; do
         pack "$root" "$program:$version" "$bin/$program" "$CONDA/bin/$program=$bin/$program"
     done
-    pack "$root" "kube-proxy:$version" $bin/kube-proxy "$CONDA/bin/kube-proxy=$bin/kube-proxy" "$root/usr/sbin/nft=/usr/sbin/nft"
+    # Without the names of protocols, nft lists numbers. kube-proxy then takes its own entries for stale ones, and deletes them.
+    pack "$root" "kube-proxy:$version" $bin/kube-proxy "$CONDA/bin/kube-proxy=$bin/kube-proxy" "$root/usr/sbin/nft=/usr/sbin/nft" \
+        "$root/etc/protocols=/etc/protocols"
     pack "$root" "etcd:$etcd" $bin/etcd "$root/usr/bin/etcd=$bin/etcd"
     pack "$root" coredns:node /coredns "$CONDA/bin/coredns=/coredns"
     pack "$root" "$pause" '/pause -P' "$root/usr/bin/catatonit=/pause"

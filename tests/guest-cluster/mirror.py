@@ -59,10 +59,11 @@ def take_tap(host: str, domain: ElementTree.Element, pid: int) -> str:
     tap, mac = attribute(domain, ".//interface/target", "dev"), attribute(domain, ".//interface/mac", "address")
     [link] = json.loads(on_host(host, "ip", "-json", "-details", "link", "show", tap))
     old, hairpin = f"old{pid}", "on" if link["linkinfo"]["info_slave_data"]["hairpin"] else "off"
-    commands = f"""link add new{pid} mtu {link["mtu"]} type veth peer name eth0 address {mac} mtu {link["mtu"]} netns {pid}
-        link set new{pid} up
-        link set {tap} down nomaster alias unused name {old}
-        link set new{pid} down
+    pair = f'link add new{pid} mtu {link["mtu"]} type veth peer name eth0 address {mac} mtu {link["mtu"]} netns {pid}'
+    on_host(host, "ip", *pair.split())
+    # The daemon replaces a device of another kind that has no carrier.
+    subprocess.run(["nsenter", "--net", "--target", str(pid), "ip", "link", "set", "eth0", "up"], check=True)
+    commands = f"""link set {tap} down nomaster alias unused name {old}
         link set new{pid} name {tap} alias "{link["ifalias"]}" master {link["master"]} up
         link set {tap} type bridge_slave hairpin {hairpin}
         """
@@ -110,14 +111,17 @@ def start(host: str, qemu: Path, vm_name: str) -> Node:
     return Node(host, directory, qemu, process, console, (directory / "lib/console").open("rb"), old_tap)
 
 
-def stop(node: Node) -> None:
-    """Ends a node at once, and destroys its disk. Its logs stay."""
-    group = CGROUP / node.directory.name
+def remove_group(group: Path) -> None:
     (group / "cgroup.kill").write_text("1")
-    node.process.wait()
     while "populated 1" in (group / "cgroup.events").read_text():
         time.sleep(0.05)
     subprocess.run(["find", group, "-depth", "-type", "d", "-delete"], check=True)
+
+
+def stop(node: Node) -> None:
+    """Ends a node at once, and destroys its disk. Its logs stay."""
+    remove_group(CGROUP / node.directory.name)
+    node.process.wait()
     for part in ["lib/containerd", "lib/etcd", "lib/kubelet", "work"]:
         shutil.rmtree(node.directory / part, ignore_errors=True)
     (node.directory / "pid").unlink()
@@ -141,20 +145,35 @@ def running_vms() -> dict[str, tuple[str, Path]]:
     return found
 
 
+def follow_vms(nodes: dict[str, Node]) -> None:
+    vms = running_vms()
+    for name in [name for name in nodes if name not in vms]:
+        stop(nodes.pop(name))
+    for node in nodes.values():
+        if output := node.output.read():
+            node.console.sendall(output)
+    for name, (host, qemu) in vms.items():
+        if name not in nodes and on_host(host, "virsh", "domstate", name).startswith("running"):
+            nodes[name] = start(host, qemu, name)
+
+
 def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     nodes: dict[str, Node] = {}
     try:
         while True:
-            vms = running_vms()
-            for name in [name for name in nodes if name not in vms]:
-                stop(nodes.pop(name))
-            for name, (host, qemu) in vms.items():
-                if name not in nodes and on_host(host, "virsh", "domstate", name).startswith("running"):
-                    nodes[name] = start(host, qemu, name)
-            for node in nodes.values():
-                if output := node.output.read():
-                    node.console.sendall(output)
+            before = running_vms()
+            try:
+                follow_vms(nodes)
+            except (subprocess.CalledProcessError, OSError):
+                # Berth may delete a VM at any moment, also while its node starts.
+                time.sleep(2)
+                if before.keys() <= running_vms().keys():
+                    raise
+                known = {node.directory.name for node in nodes.values()}
+                for group in CGROUP.glob("*/"):
+                    if group.name not in known:
+                        remove_group(group)
             time.sleep(0.5)
     finally:
         for node in nodes.values():

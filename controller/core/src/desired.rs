@@ -157,7 +157,9 @@ pub fn affected_hosts(view: &Cluster, change: &Change) -> Vec<(HostUid, ChangedV
         // A job holds its VM, and its end changes where the disks are. Their adoption changes the VM itself.
         ObjectVersions::Job { after: Some(job), .. } => {
             vms.extend(job.vm);
-            [job.vm_host, None]
+            // One that brings disks to the host of their VM reads nothing from there.
+            let placed = job.vm.and_then(|vm| assigned_host(view.vms.get(&vm)?));
+            [job.vm_host.or(placed), None]
         }
         // Each NIC carries the settings of its network, and no network is deleted while a VM has a NIC in it.
         ObjectVersions::Network { before: Some(before), after: Some(after) } if before.spec != after.spec => {

@@ -490,7 +490,7 @@ impl GuestPort for Port {
                 model.addon_token = String::from_utf8_lossy(&access.token.0).into_owned();
             }
             GuestAction::BindHolders => {
-                model.clusters[cluster].holders = access.cluster.requests.holders.keys().cloned().collect()
+                model.clusters[cluster].holders = access.cluster.requests.holders.keys().cloned().collect();
             }
         }
         if model.do_calls_fail && model.rng.chance(10) { Err("the answer was lost".into()) } else { Ok(()) }

@@ -58,7 +58,23 @@ fn run_in(simulation: &mut Simulation, work: Work, faults: &[(usize, Fault)]) ->
         Work::Restore => {
             let nodes = simulation.guest_cluster()?.nodes.clone();
             nodes.iter().filter(|node| node.is_control_plane()).for_each(|node| simulation.destroy_disk(node.vm));
-            simulation.restore_etcd(&simulation.last_backup()?)?;
+            let backup = simulation.last_backup()?;
+            simulation.restore_etcd(&backup)?;
+            // Fewer than three members do not survive the loss of one. They may have new data, so only the owner gives them up.
+            if let Err(problem) = simulation.run_until_ready() {
+                let status = simulation.status()?;
+                let members = status
+                    .nodes
+                    .iter()
+                    .filter(|node| node.pool.as_str() == "control-plane" && node.stage == NodeStage::Joined);
+                if faults.is_empty()
+                    || members.count() >= 3
+                    || !status.message.contains("the API server does not answer")
+                {
+                    return Err(problem);
+                }
+                simulation.restore_etcd(&backup)?;
+            }
         }
         Work::Scaling => {
             simulation.scale("control-plane", 5)?;

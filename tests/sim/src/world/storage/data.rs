@@ -8,8 +8,9 @@ use std::fmt;
 
 use berth_model::failover::Protection;
 use berth_model::mobility::MigrationState;
-use berth_model::storage::{DiskCopy, DiskFile, Job, JobAction, JobResult};
+use berth_model::storage::{DiskCopy, DiskFile, Job, JobAction, JobResult, VolumeRole};
 use berth_model::vm::Vm;
+use berth_model::volume::Volume;
 use berth_model::{Uid, VolumeUid};
 use berth_state::{Batch, Body, Change, CommandAnswer, ObjectVersions};
 
@@ -118,6 +119,7 @@ impl World {
                 }
             }
             self.give_up_deleted_disk(member, &change.object);
+            self.follow_former_boot_disk(&change.object);
             self.check_pool_images_after(member, &change.object);
             let ObjectVersions::Job { before, after: Some(job) } = &change.object else { continue };
             match &job.end {
@@ -137,9 +139,25 @@ impl World {
                 let (state, number) = (&self.members[member].cluster, self.host_by_uid.get(host).copied());
                 self.storage.expectations.given_up_hosts.extend(number);
                 self.storage.expectations.volumes.retain(|volume, (_, on)| {
-                    *on != number || state.volume(*volume).is_some_and(|volume| volume.host == Some(*host))
+                    let is_removed = !state.hosts.contains_key(host);
+                    let is_awaited = |volume: &Volume| {
+                        volume.host == Some(*host)
+                            && !(is_removed && volume.storage.role == VolumeRole::OrdinaryBootDisk)
+                    };
+                    *on != number || state.volume(*volume).is_some_and(|volume| is_awaited(&volume))
                 });
             }
+        }
+    }
+
+    /// The data of a boot disk on a dead host must be in the volume that it becomes.
+    fn follow_former_boot_disk(&mut self, object: &ObjectVersions) {
+        if let ObjectVersions::Volume { before: None, after: Some(former) } = object
+            && let VolumeRole::FormerBootDisk(vm) = former.storage.role
+        {
+            let volumes = &mut self.storage.expectations.volumes;
+            let expected = volumes.remove(&VolumeUid(vm.0));
+            volumes.extend(expected.map(|expected| (former.uid(), expected)));
         }
     }
 
