@@ -254,6 +254,7 @@ pub(super) fn delete(
     storage::check_no_job(cluster, VolumeUid(uid.0))?;
     migration::delete_kept_files(cluster, changes, uid, &[MigrationState::Aborting]);
     migration::end_for_vm(cluster, changes, uid, "the VM was deleted");
+    storage::delete_former_boot_disks(cluster, changes, &vm);
     super::host_admin::delete_disks_after_eviction(cluster, changes, uid);
     if vm.assignment.is_none() {
         super::storage::remove_vm(cluster, changes, uid);

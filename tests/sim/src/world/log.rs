@@ -183,13 +183,20 @@ impl World {
         if is_first {
             let is_work = |command: &&Command| !matches!(command.body, Body::CheckTime { .. });
             self.log.commands += batch.commands.iter().filter(is_work).count() as u64;
-            let (hosts, host_by_uid) = (&self.hosts, &self.host_by_uid);
-            let leftover_on = |uid, vm| {
+            let (hosts, host_by_uid, state) = (&self.hosts, &self.host_by_uid, &member.cluster);
+            let leftover_on = |uid, vm: berth_model::VmUid| {
                 let machine = &hosts[*host_by_uid.get(&uid)?].machine;
                 if machine.domains().contains_key(&vm) {
                     Some("its domain still exists")
                 } else {
-                    machine.has_disk(vm).then_some("its disk still exists")
+                    // Its former boot disk, which someone has attached, is a volume of its own.
+                    let is_volume = || {
+                        state
+                            .volumes
+                            .values()
+                            .any(|volume| volume.host == Some(uid) && volume.storage.file == Some(vm.0))
+                    };
+                    (machine.has_disk(vm) && !is_volume()).then_some("its disk still exists")
                 }
             };
             self.checker.record_event(format_args!("entry {index}: {}", command_names(&batch)));

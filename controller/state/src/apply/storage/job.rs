@@ -69,7 +69,7 @@ pub(in crate::apply) fn delete_file(cluster: &mut Cluster, changes: &mut Vec<Cha
 pub(in crate::apply) fn remove_vm(cluster: &mut Cluster, changes: &mut Vec<Change>, uid: VmUid) {
     let Some(vm) = cluster.remove_vm(changes, uid) else { return };
     release_boot_disk(cluster, changes, &vm);
-    super::roles::delete_former_boot_disks(cluster, changes, &vm);
+
     for volume in vm.all_volumes() {
         if let Some(volume) = cluster.volumes.get(&volume) {
             let free = Volume { holder: None, ..Volume::clone(volume) };

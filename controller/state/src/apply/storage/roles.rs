@@ -113,7 +113,7 @@ pub(super) fn give_up_move(cluster: &mut Cluster, changes: &mut Vec<Change>, job
 }
 
 /// One that is protected, or that a job reads, stays.
-pub(super) fn delete_former_boot_disks(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm) {
+pub(in crate::apply) fn delete_former_boot_disks(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm) {
     for former in cluster.former_boot_disks(vm) {
         if former.is_delete_protected() || check_no_job(cluster, former.uid()).is_err() {
             continue;
