@@ -51,7 +51,7 @@ image_of() { grep -o "[^ ]*/$1:[^ ]*" <<< "$IMAGES"; }
 # in_container IMAGE PROGRAM ARGUMENT...: with this node's /var/lib.
 in_container() {
     ctr --namespace k8s.io images list --quiet | grep -xF "$1" > /dev/null || kubeadm config images pull --config $OWN/init.yaml >&2
-    ctr --namespace k8s.io run --rm --cgroup '' --mount type=bind,src=/var/lib,dst=/var/lib,options=rbind "$1" "berth-$$-$RANDOM" "${@:2}"
+    ctr --namespace k8s.io run --rm --cgroup '' --cpu-shares 0 --mount type=bind,src=/var/lib,dst=/var/lib,options=rbind "$1" "berth-$$-$RANDOM" "${@:2}"
 }
 
 # A program that refuses its flags would be found only when its node is a member of etcd. With --help, it only parses them.
