@@ -83,8 +83,8 @@ impl Tasks {
         };
         read().map_err(|error| match (mode, copies) {
             // A guest may have switched to the target, so the move must not fail without knowing.
-            (CopyMode::Move, [CopyTask { from: None, target, .. }]) => {
-                Wait::Pool { pool: target.pool.name.clone(), message: error.to_string() }.into()
+            (CopyMode::Move, [copy]) if copy.can_be_live() => {
+                Wait::Pool { pool: copy.target.pool.name.clone(), message: error.to_string() }.into()
             }
             _ => error,
         })

@@ -104,6 +104,13 @@ pub struct CopyTask {
     pub backup: BackupOptions,
 }
 
+impl CopyTask {
+    /// Whether a guest may have the target open: on this host, or in a shared pool on a host that had the task before.
+    pub fn can_be_live(&self) -> bool {
+        self.from.is_none() || self.target.file.host.is_none()
+    }
+}
+
 impl Task {
     /// A task that needs no secret.
     pub fn new(id: Uid, work: Work) -> Self {

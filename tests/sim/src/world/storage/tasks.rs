@@ -181,7 +181,7 @@ impl World {
         let targets: Vec<_> = copies.iter().map(|copy| FileKey::of(&copy.target, host)).collect();
         if !targets.iter().all(|target| self.can_reach(host, target)) {
             // A guest may have switched to the target, so a move must not fail without knowing.
-            let may_have_switched = mode == CopyMode::Move && matches!(copies, [CopyTask { from: None, .. }]);
+            let may_have_switched = mode == CopyMode::Move && matches!(copies, [copy] if copy.can_be_live());
             return if may_have_switched { Attempt::Continues(RETRY_DELAY) } else { failed("the pool is not mounted") };
         }
         if targets.iter().all(|target| self.storage.files.get(target).is_some_and(|file| file.has_record)) {
