@@ -115,6 +115,11 @@ const fn rounded(size: Bytes) -> Bytes {
     Bytes(size.0 / unit * unit)
 }
 
+/// Whether the only domains that it may have are those of evicted VMs, and it has not returned.
+fn is_known_to_be_off(host: &Host) -> bool {
+    host.liveness != Liveness::Alive && host.orphans.is_empty() && host.awaiting_report_since.is_none()
+}
+
 impl Cluster {
     pub fn volume_by_name(&self, project: &Name, name: &Name) -> Option<&Arc<Volume>> {
         self.volume_uids_by_name.get(&(project.clone(), name.clone())).and_then(|uid| self.volumes.get(uid))
@@ -176,13 +181,16 @@ impl Cluster {
             }
             None => return None,
         };
-        let is_fenced = |host: &Host| {
-            host.liveness != Liveness::Alive && host.orphans.is_empty() && host.awaiting_report_since.is_none()
-        };
+
         let mut hosts = hosts.iter().filter_map(|host| self.hosts.get(host)).map(AsRef::as_ref);
         hosts.find(|host| {
-            (volume.host.is_some() || !is_fenced(host)) && self.may_have_stale_writer(host, volume.uid(), but)
+            (volume.host.is_some() || !is_known_to_be_off(host)) && self.may_have_stale_writer(host, volume.uid(), but)
         })
+    }
+
+    /// A host whose stale writer forbids deleting a volume. One that is off removes the file when it returns.
+    pub(crate) fn writer_against_deletion(&self, volume: &Volume) -> Option<&Host> {
+        self.stale_writer_of(volume, None).filter(|host| !(self.has_volumes_like_claims() && is_known_to_be_off(host)))
     }
 
     /// Why a VM cannot have its disks on a host.

@@ -140,7 +140,7 @@ pub(super) fn delete(
         let reason = "it is protected; 'berth volume unprotect' removes the protection";
         return Err(volume_rejection(&current, "deleted", reason.into()));
     }
-    if let Some(host) = cluster.stale_writer_of(&current, None) {
+    if let Some(host) = cluster.writer_against_deletion(&current) {
         let reason = format!(
             "a VM that ran on host {} may still write to it; wait until the host reports again",
             host.meta.name
@@ -153,7 +153,11 @@ pub(super) fn delete(
         let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
         let stamp = Stamp { incarnation, epoch: Epoch(cluster.revision.next().0) };
         let mut host = Host::clone(&host);
-        host.evictions.push(Eviction::for_volume(uid, stamp));
+        match host.evictions.iter_mut().find(|eviction| eviction.vm.0 == uid.0 && !eviction.is_for_volume()) {
+            // It was the boot disk of a VM that the host has yet to remove.
+            Some(of_vm) if cluster.has_volumes_like_claims() => of_vm.with_disk = true,
+            _ => host.evictions.push(Eviction::for_volume(uid, stamp)),
+        }
         host.evictions.sort_by_key(|current| current.vm);
         cluster.put_host(changes, host);
     }

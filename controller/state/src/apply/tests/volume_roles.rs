@@ -85,6 +85,23 @@ fn protected_boot_disk_is_waited_for() {
 }
 
 #[test]
+fn volume_on_a_dead_host_is_deleted_without_waiting_for_it() {
+    let mut world = World::with_migrating_hosts();
+    let vm = world.add_running_vm(1, spec(RunStrategy::Once), 1);
+    let volume = VolumeUid(vm.0);
+    let protect = |is_protected| StorageCommand::ProtectVolume { volume, is_protected, expect: ANY }.into();
+    world.apply_ok(protect(true));
+    world.confirm_dead(1);
+    world.apply_ok(delete_vm_command(vm));
+    world.apply_ok(protect(false));
+    world.apply_ok(Body::DeleteVolume { volume, expect: ANY });
+    assert!(world.cluster.volumes.is_empty());
+    let evictions = &world.cluster.hosts[&host_uid(1)].evictions;
+    assert!(matches!(&evictions[..], [eviction] if eviction.vm == vm && eviction.with_disk));
+    assert!(!world.cluster.keeps_boot_disk(vm, host_uid(1)));
+}
+
+#[test]
 fn last_run_fails_with_its_host() {
     let ends = [RunStrategy::Once, RunStrategy::Manual, RunStrategy::RerunOnFailure, RunStrategy::Always].map(|run| {
         let mut world = World::with_migrating_hosts();
