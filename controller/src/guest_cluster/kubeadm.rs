@@ -90,6 +90,16 @@ pub(super) fn taint(taint: &NodeTaint) -> Value {
     json!({"key": taint.key, "value": taint.value, "effect": taint.effect.name()})
 }
 
+/// A Node that is ready without them makes the autoscaler add a further one. The leader sets those that a kubelet may not.
+fn labels_at_registration(node: &GuestNode) -> String {
+    let is_reserved = |key: &str| {
+        let domain = key.split_once('/').map_or("", |(domain, _)| domain);
+        domain != "node.kubernetes.io" && (domain.ends_with("kubernetes.io") || domain.ends_with("k8s.io"))
+    };
+    let own = super::node_labels(&node.pool, &node.template).into_iter().filter(|(key, _)| !is_reserved(key));
+    own.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
+}
+
 fn node_configuration(kind: &str, cluster: &GuestCluster, node: &GuestNode) -> Value {
     let mut taints: Vec<_> = node.template.taints.iter().map(taint).collect();
     if node.is_control_plane() && is_control_plane_reserved(cluster) {
@@ -99,7 +109,8 @@ fn node_configuration(kind: &str, cluster: &GuestCluster, node: &GuestNode) -> V
     // KubeVirt's CSI driver finds the VM by it. A kubelet that left this to the cloud controller manager would run no pods
     // while that is missing.
     let provider = format!("{PROVIDER_PREFIX}{}", node.name);
-    let mut kubelet = vec![("provider-id", provider.as_str())];
+    let labels = labels_at_registration(node);
+    let mut kubelet = vec![("provider-id", provider.as_str()), ("node-labels", &labels)];
     let mut timeouts = json!({});
     if cluster.spec.is_slow {
         kubelet.push(("housekeeping-interval", "1m"));
