@@ -80,6 +80,8 @@ def start(host: str, qemu: Path, vm_name: str) -> Node:
     disk = attribute(domain, ".//disk/backingStore/source", "file")
     image = re.findall(rb"image=(\S+)", (inside / disk.lstrip("/")).read_bytes()[: 1 << 20])[0].decode()
     directory = DIRECTORY / "nodes" / name
+    # A VM that starts again has lost its disk here.
+    shutil.rmtree(directory, ignore_errors=True)
     for part in ["own", "work", "root", "lib"]:
         (directory / part).mkdir(parents=True)
     (directory / "image").symlink_to(DIRECTORY / "images" / image)

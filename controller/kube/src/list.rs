@@ -269,9 +269,12 @@ impl Api {
                 project,
                 name,
             });
-            let has_native_names =
-                key.as_ref().is_some_and(|key| matches!(key.family, Family::Vm | Family::Volume | Family::Budget));
-            if has_native_names && key.as_ref().is_some_and(|key| key.name.parse::<Name>().is_err()) {
+            let has_wrong_name = |key: &Key| match key.family {
+                Family::Vm | Family::Budget => key.name.parse::<Name>().is_err(),
+                Family::Volume => Name::subdomain(&key.name).is_err(),
+                _ => false,
+            };
+            if key.as_ref().is_some_and(has_wrong_name) {
                 return Err(Status::bad_request("the continue token is not valid"));
             }
             (cursor.family, cursor.after) = (family, key);

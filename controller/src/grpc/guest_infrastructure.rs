@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use berth_control::ports::Hosts as _;
+use berth_model::guest_cluster::GuestCluster;
+use berth_model::project::QuotaResource;
 use berth_model::session::UserData;
 use berth_model::storage::EtcdAction;
-use berth_model::{Actor, Name, Uid, VmUid};
+use berth_model::{Actor, Bytes, Name, Uid, VmUid};
 use berth_pki::IssuedCertificate;
 use berth_proto::v1;
 use berth_proto::v1::attach_input::Input;
@@ -156,10 +158,23 @@ impl Infrastructure for GuestInfrastructure {
             .map_err(|error| format!("the autoscaler gets no certificate: {error}"))
     }
 
+    fn free_storage(&self, project: &Name) -> Option<Bytes> {
+        let view = self.context.cluster_handle.applied_state();
+        let quota = *view.projects.get(project)?.quota.get(&QuotaResource::Storage)?;
+        Some(Bytes(quota.saturating_sub(view.usage(project).amount_of(QuotaResource::Storage))))
+    }
+
+    fn is_being_restored(&self, cluster: &GuestCluster) -> bool {
+        let view = self.context.cluster_handle.applied_state();
+        view.guest_cluster(&cluster.meta.project, &cluster.meta.name).is_some_and(|now| now.requests.restore.is_some())
+    }
+
     async fn call_pool(&self, pool: &Name, cluster: Uid, action: EtcdAction) -> Result<Vec<UserData>, String> {
         let (call, hosts) =
             self.context.cluster_handle.etcd_backup_call(pool, cluster, action).map_err(|error| error.message)?;
-        let mut problem = format!("no host of release 0.4 or later can use the pool {pool}");
+        let mut problem = format!(
+            "no host can use the pool {pool} for this; see 'berth pool show {pool}', and upgrade hosts below 0.4"
+        );
         for host in hosts.iter().take(MAX_POOL_ATTEMPTS) {
             match self.context.hosts.call_backup_pool(host, &call).await {
                 Ok(answer) => return Ok(answer.files),

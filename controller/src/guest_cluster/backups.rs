@@ -96,7 +96,7 @@ async fn copy(
     if hex(digest.finish().as_ref()) == backup.sha256 {
         Ok(())
     } else {
-        Err("the backup is damaged: its checksum differs".into())
+        Err(format!("the backup of {} is damaged: its checksum differs", backup.saved_at))
     }
 }
 
@@ -105,6 +105,11 @@ pub(super) async fn back_up(call: &Call<'_>, server: VmUid, order: &BackupOrder)
         (call.cluster.meta.uid, order.clone());
     // What failed attempts have left must not keep a pool full.
     prune(call, order, false).await?;
+    let kept: u64 = list(call.infrastructure, &pool, cluster)
+        .await?
+        .iter()
+        .fold(0, |sum, backup| sum.saturating_add(backup.size.0));
+    let room = call.infrastructure.free_storage(&call.cluster.meta.project).map(|free| free.0.saturating_sub(kept));
     let write = |part, data| {
         call.infrastructure.call_pool(&pool, cluster, EtcdAction::Write { saved_at, part, data: UserData(data) })
     };
@@ -121,6 +126,9 @@ pub(super) async fn back_up(call: &Call<'_>, server: VmUid, order: &BackupOrder)
         bytes += blob.len() as u64;
         if bytes > MAX_SIZE.0 {
             return Err(format!("the snapshot of etcd has more than {MAX_SIZE}"));
+        }
+        if room.is_some_and(|room| bytes > room) {
+            return Err("the backups of etcd need more than the project's quota of storage leaves; raise it".into());
         }
         pending.extend(blob);
         while pending.len() >= EtcdAction::PART_BYTES {
@@ -142,11 +150,14 @@ pub(super) async fn back_up(call: &Call<'_>, server: VmUid, order: &BackupOrder)
         version: version.clone(),
         is_before_upgrade,
     };
-    write(None, serde_json::to_vec(&description).map_err(|error| error.to_string())?).await?;
+
     let backup = EtcdBackup { pool: pool.clone(), saved_at, size: Bytes(bytes), sha256, version, is_before_upgrade };
-    // Invariant: Retention keeps a good backup.
+    // Only its description makes it count (invariant: Retention keeps a good backup).
     verify(call.infrastructure, cluster, &backup).await?;
-    prune(call, order, true).await?;
+    write(None, serde_json::to_vec(&description).map_err(|error| error.to_string())?).await?;
+    if let Err(error) = prune(call, order, true).await {
+        tracing::warn!(cluster = %call.cluster.meta.name, error, "old backups of etcd stay until the next one");
+    }
     Ok(backup)
 }
 
@@ -160,6 +171,10 @@ async fn prune(call: &Call<'_>, order: &BackupOrder, by_retention: bool) -> Resu
     let by_rule = times.iter().zip(retention.keeps(&times)).filter(|(_, is_kept)| *is_kept || !by_retention);
     let before_upgrade = backups.iter().find(|backup| backup.is_before_upgrade).map(|backup| backup.saved_at);
     let kept = by_rule.map(|(time, _)| *time).chain(before_upgrade).collect();
+    // It may have begun during this backup, and needs the one that it has chosen.
+    if call.infrastructure.is_being_restored(call.cluster) {
+        return Ok(());
+    }
     let action = EtcdAction::Prune { before: order.saved_at, kept };
     call.infrastructure.call_pool(&order.pool, call.cluster.meta.uid, action).await.map(drop)
 }

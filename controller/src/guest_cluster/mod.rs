@@ -74,6 +74,12 @@ pub(crate) trait Infrastructure: Send + Sync + 'static {
 
     fn autoscaler_certificate(&self, name: &str) -> Result<IssuedCertificate, String>;
 
+    /// What the quota of a project leaves; none without one.
+    fn free_storage(&self, project: &Name) -> Option<berth_model::Bytes>;
+
+    /// By the present state, not by that of the call.
+    fn is_being_restored(&self, cluster: &GuestCluster) -> bool;
+
     /// Has a host execute the action on the backups of this guest cluster. Returns the files that it has read.
     async fn call_pool(&self, pool: &Name, cluster: Uid, action: EtcdAction) -> Result<Vec<UserData>, String>;
 }

@@ -51,6 +51,14 @@ impl Infrastructure for Machines {
         Ok(IssuedCertificate { identity, ca_pem, cert_pem, key_pem: "key".to_owned().into() })
     }
 
+    fn free_storage(&self, _: &Name) -> Option<Bytes> {
+        None
+    }
+
+    fn is_being_restored(&self, _: &berth_model::guest_cluster::GuestCluster) -> bool {
+        false
+    }
+
     async fn call_pool(&self, _: &Name, _: Uid, _: EtcdAction) -> Result<Vec<UserData>, String> {
         Err("there is no pool".into())
     }

@@ -181,6 +181,9 @@ impl HostStorage {
             moved::check_not_moved(markers, &location.file)?;
             disk.fill(&self.daemon)?;
         }
+        if let Err(error) = search::describe_replacement(&disk, volume, user.stamp) {
+            tracing::warn!(%volume, %error, "a restored cluster would not find this disk; the next start tries again");
+        }
         self.take_over(user.vm, user.stamp, &disk)?;
         if !is_new {
             disk.grow()?;

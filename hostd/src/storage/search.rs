@@ -9,8 +9,11 @@ use berth_hoststorage::disk::Disk;
 use berth_hoststorage::moved;
 use berth_hoststorage::notes::Notes;
 use berth_hoststorage::sidecar::Sidecar;
-use berth_model::storage::{DiskFile, DiskListing, DiskLocation, DiskOwner, DiskSearch, FoundDisk, PoolRef};
-use berth_model::{Bytes, Name, Uid, VolumeUid};
+use berth_model::storage::{
+    CopyMethod, DiskFile, DiskListing, DiskLocation, DiskOwner, DiskSearch, FoundDisk, PoolRef, Provenance,
+    SnapshotConsistency,
+};
+use berth_model::{Bytes, Name, Revision, Stamp, Uid, VolumeUid};
 use serde::{Deserialize, Serialize};
 
 use super::outcome::{Result, failure};
@@ -38,6 +41,18 @@ impl OwnerFile {
 pub(super) fn write_owner(disk: &Disk, owner: DiskOwner) -> Result<()> {
     let DiskFile { pool, device, .. } = disk.location.file.clone();
     Ok(disk.write_sidecar(Sidecar::Owner, &serde_json::to_vec(&OwnerFile { owner, pool, device })?)?)
+}
+
+/// Lets a restored cluster find a disk that replaces a lost one. It has another name than its volume, and no job writes it.
+pub(super) fn describe_replacement(disk: &Disk, volume: VolumeUid, stamp: Stamp) -> Result<()> {
+    let file = &disk.location.file;
+    if !file.is_created_on_use || file.id == volume.0 || disk.is_device() || Record::read(disk)?.is_some() {
+        return Ok(());
+    }
+    write_owner(disk, DiskOwner { volume, incarnation: stamp.incarnation, revision: Revision(stamp.epoch.0) })?;
+    let method = if disk.is_overlay()? { CopyMethod::Overlay } else { CopyMethod::FullCopy };
+    let provenance = Provenance { method, reason: "it replaces a disk on a dead host".into() };
+    Record::new(0, provenance, SnapshotConsistency::Offline).write(disk)
 }
 
 impl Tasks {

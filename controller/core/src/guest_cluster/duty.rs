@@ -7,13 +7,14 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use berth_model::access::Right;
 use berth_model::guest_cluster::{
-    EtcdBackup, GuestCluster, GuestNode, NodeStage, ROLE_LABEL, digest_of, parse_version,
+    EtcdBackup, GuestCluster, GuestNode, GuestRequest, NodeStage, ROLE_LABEL, digest_of, parse_version,
 };
 
 use berth_model::network::{NetworkObjectKind, NetworkObjectSpec};
 use berth_model::session::UserData;
-use berth_model::{Meta, Millis, Name, Uid};
+use berth_model::{Actor, ActorRole, Meta, Millis, Name, Uid};
 use berth_planner::PlannerIndex;
 use berth_state::guest_clusters::GuestClusterCommand;
 
@@ -302,6 +303,16 @@ impl Round<'_, '_> {
         if cluster.meta.is_deleting() {
             bodies.extend(removal(view, cluster).map_err(|error| error.message)?);
             return Ok(());
+        }
+        let has_lost_right = |holder: &&String| {
+            let actor = Actor { role: ActorRole::Operator, name: (*holder).clone() };
+            !view.is_allowed(&actor, Right::SecretReveal, Some(&cluster.meta.project))
+        };
+        let holders: Vec<String> = cluster.requests.holders.keys().filter(has_lost_right).cloned().collect();
+        if !holders.is_empty() {
+            let Meta { project, name, uid, .. } = cluster.meta.clone();
+            let (request, expect) = (GuestRequest::Revoke { holders, token: false }, Precondition::default());
+            bodies.push(GuestClusterCommand::Request { project, name, uid, request, expect }.into());
         }
         // An adopted VM has lost the labels by which the load balancers find it.
         for node in cluster.nodes.iter().filter(|node| node.is_outdated && node.stage < NodeStage::Leaving) {

@@ -124,7 +124,11 @@ fn describe_node(facts: Facts<'_>, node: &mut GuestNode, has_api: bool) {
         (NodeStage::Joining, console) => error(Task::Admit(name.clone()))
             .or_else(|| error(Task::Welcome(name)))
             .or_else(|| survey.filter(|_| found.is_some()).map(unready).filter(|text| !text.is_empty()))
-            .or_else(|| console.map(|console| format!("it is at the step {:?}", console.step)))
+            .or_else(|| {
+                console
+                    .filter(|console| !console.step.is_empty())
+                    .map(|console| format!("it is at the step {:?}", console.step))
+            })
             .unwrap_or_else(|| "it boots".into()),
         (NodeStage::Joined, _) => match survey {
             Some(survey) => unready(survey),

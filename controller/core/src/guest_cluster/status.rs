@@ -25,7 +25,8 @@ pub fn status(view: &Cluster, cluster: &GuestCluster, shows_consoles: bool) -> G
     let observed = &cluster.observed;
     let is_seen = observed.generation == cluster.meta.generation;
     let failed = nodes.iter().find(|node| is_seen && node.has_failed);
-    let is_degraded = !observed.api_problem.is_empty() && cluster.requests.restore.is_none()
+    let is_degraded = (!observed.api_problem.is_empty() || has_lost_majority(view, cluster))
+        && cluster.requests.restore.is_none()
         || !observed.backups.problem.is_empty()
         || statuses.iter().any(|node| node.stage == NodeStage::Joined && !node.is_ready);
     let phase = if cluster.meta.is_deleting() {
@@ -85,6 +86,15 @@ pub(super) fn may_run(view: &Cluster, node: &GuestNode) -> bool {
     vm_of(view, node).is_some_and(|vm| matches!(phase_of(view, vm), VmPhase::Running | VmPhase::Unknown))
 }
 
+/// The state shows this long before all calls to the API server have timed out.
+fn has_lost_majority(view: &Cluster, cluster: &GuestCluster) -> bool {
+    let is_member =
+        |node: &&GuestNode| node.is_control_plane() && matches!(node.stage, NodeStage::Joined | NodeStage::Draining);
+    let members = cluster.nodes.iter().filter(is_member);
+    let is_away = |node: &&GuestNode| !super::findings::is_running(view, node);
+    2 * members.clone().filter(is_away).count() > members.count()
+}
+
 fn node_status(view: &Cluster, node: &GuestNode, shows_console: bool) -> NodeStatus {
     let vm = view.vms.get(&node.vm);
     let vm_status = vm.map(|vm| derive_vm_status(view, vm));
@@ -133,6 +143,12 @@ fn steps(view: &Cluster, cluster: &GuestCluster, nodes: &[NodeStatus]) -> Vec<Gu
     } else if !observed.api_problem.is_empty() && !observed.identity.is_empty() {
         control_plane.is_done = false;
         control_plane.message = format!("the API server does not answer: {}", observed.api_problem);
+    } else if has_lost_majority(view, cluster) {
+        control_plane.is_done = false;
+        control_plane.message =
+            "most of its nodes are not known to run; start them or bring back their hosts, or else \
+                                 use 'berth kube restore'"
+                .into();
     }
     let is_applied = !observed.addons_applied_with.is_empty();
     let message = match (observed.addons_wait_for.as_str(), is_applied) {
@@ -144,12 +160,12 @@ fn steps(view: &Cluster, cluster: &GuestCluster, nodes: &[NodeStatus]) -> Vec<Gu
     let mut steps = vec![network, control_plane, pool_step("workers", cluster, nodes, false), addons];
     let open = |name, message: &str| GuestStep { name, is_done: false, message: message.into() };
     if !cluster.are_holders_bound() {
-        steps.push(open("kubeconfigs", "the API server has not learnt their holders yet"));
+        steps.push(open("kubeconfigs", "new ones do not work yet, and revoked ones still do"));
     }
     // An upgrade waits for it, so only a silent API server is named before it.
     if !observed.backups.problem.is_empty() {
         steps.insert(
-            if observed.api_problem.is_empty() { 1 } else { steps.len() },
+            if observed.api_problem.is_empty() && !has_lost_majority(view, cluster) { 1 } else { steps.len() },
             open("backups", &format!("the last one has failed: {}", observed.backups.problem)),
         );
     } else if is_backup_awaited(cluster) {

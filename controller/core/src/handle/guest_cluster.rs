@@ -284,6 +284,13 @@ impl Control {
             };
             let is_other = before.is_some_and(|before| making(before) != making(&spec))
                 || earlier.is_some_and(|earlier| earlier.template != pool.template);
+            if is_other && !is_in_use && count > 0 {
+                // Nodes that have not joined are deleted first, so their room and their quota become free.
+                let tried = self.try_node(&mut trial.clone(), &mut index, &mut cluster.clone(), pool, "a new node");
+                tried.or_else(
+                    |error| if ["BE-2091", "BE-2052"].contains(&&*error.code) { Ok(()) } else { Err(error) },
+                )?;
+            }
             replaced.extend((is_other && is_in_use && count <= pool.count as usize).then_some(pool));
         }
         for pool in replaced {

@@ -152,7 +152,11 @@ impl<'a> Findings<'a> {
             let storage = &volume.storage;
             return storage.file.is_none() && disk.pool != *storage.pool_name();
         }
-        let Some(own) = own.filter(|own| !own.is_created_on_use) else { return true };
+        let Some(own) = own.filter(|own| !own.is_created_on_use) else {
+            // A disk that replaces one on a dead host is not the first of its volume.
+            return volume.storage.file.is_none()
+                || disk.owner.is_none_or(|owner| owner.revision > volume.meta.revision);
+        };
         if let Some(own_revision) = self.revisions.get(&own.id) {
             return revision_of(disk) > Some(*own_revision);
         }

@@ -141,7 +141,13 @@ fn adopt_unplaced(
         return Err(Rejection::DoesNotFit(shortage));
     }
     volume::check_readopt(cluster, uid, host, &adopted.meta.project, &placement.disks)?;
-    if let Some(obstacle) = cluster.volume_obstacle(&adopted, &target) {
+    // Only a placement brings volumes along. This guest has other files, and would lose them at its next start.
+    let elsewhere = cluster.stored_volumes_of(&adopted).find_map(|volume| {
+        let other = volume.host.filter(|other| *other != host && cluster.remembers_evictions())?;
+        let other = cluster.hosts.get(&other).map(|other| other.meta.name.clone());
+        Some(crate::VolumeObstacle::OnOtherHost { volume: cluster.volume_label(volume), host: other })
+    });
+    if let Some(obstacle) = cluster.volume_obstacle(&adopted, &target).or(elsewhere) {
         let (name, reason) = (target.meta.name.to_string(), format!("it {obstacle}"));
         return Err(Rejection::PlacementBlockedByHost { name, reason });
     }

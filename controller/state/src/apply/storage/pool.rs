@@ -153,10 +153,15 @@ pub(super) fn delete(
     let snapshots =
         storage.snapshots.values().filter(|snapshot| snapshot.disks.iter().any(|disk| disk.file.pool == *name));
     let jobs = cluster.running_jobs().filter(|job| job.files().any(|file| file.pool == *name));
+    let guests = cluster.guest_clusters_by_name(None, None).filter(|guest| {
+        guest.spec.etcd_backups.as_ref().is_some_and(|backups| backups.pool == *name)
+            || guest.requests.restore.as_ref().is_some_and(|backup| backup.pool == *name)
+    });
     let user = (volumes
         .map(|volume| format!("volume {} of project {}", cluster.volume_label(volume), volume.meta.project)))
     .chain(snapshots.map(|snapshot| format!("snapshot {} of project {}", snapshot.meta.name, snapshot.meta.project)))
     .chain(classes.map(|class| format!("storage class {}", class.meta.name)))
+    .chain(guests.map(|guest| format!("guest cluster {} of project {}", guest.meta.name, guest.meta.project)))
     .chain(jobs.map(|job| format!("job {} ({})", job.meta.uid, job.description)))
     .next();
     if let Some(user) = user {
