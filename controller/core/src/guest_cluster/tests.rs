@@ -122,6 +122,32 @@ async fn invalid_requests_are_refused_and_leave_nothing() {
 }
 
 #[tokio::test]
+async fn image_is_accepted_right_after_its_import() {
+    use berth_model::storage::{ImageImport, ImageSource, ImportedImage, JobResult};
+    use berth_state::storage::StorageCommand;
+
+    let mut world = World::new();
+    world.cluster = berth_state::Cluster::clone(&controller().applied_state());
+    world.note_pools(1, Bytes::gib(100));
+    world.note_pools(2, Bytes::gib(100));
+    world.note_pools(3, Bytes::gib(100));
+    let (image, source) =
+        (berth_state::testing::storage::new_object("node"), ImageSource::Urls(vec!["http://a".into()]));
+    let import = ImageImport { source, checksum: None, secret: None };
+    world.apply_ok(StorageCommand::ImportImage { image, request: import, is_refresh: false }.into());
+    let spec = world.cluster.images["newer"].spec;
+    let imported =
+        ImportedImage { spec, source_sha256: spec.sha256, source_size: spec.virtual_size, source_format: "raw".into() };
+    let (job, host) = (world.job("node").meta.uid, world.job("node").host.unwrap());
+    world.apply_ok(StorageCommand::FinishJob { job, host, result: JobResult::Imported(imported) }.into());
+    let control = TestController::new(&world.cluster, |_, _| {}).control;
+    let with_image = |image: &str| GuestClusterRequest { image: image.into(), ..request() };
+    let without_file = control.create_guest_cluster(&operator(), &prod(), &with_image("newer")).await;
+    assert_eq!(without_file.unwrap_err().code, "BE-2091");
+    control.create_guest_cluster(&operator(), &prod(), &with_image("node")).await.unwrap();
+}
+
+#[tokio::test]
 async fn cluster_beyond_the_last_address_is_refused() {
     let control = controller();
     for cluster in ["a", "b"] {

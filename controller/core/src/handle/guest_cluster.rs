@@ -8,6 +8,7 @@ use berth_model::guest_cluster::{
     EtcdBackup, GuestCluster, GuestClusterSpec, GuestRequest, NodePool, NodeStage, parse_version,
 };
 use berth_model::host::Host;
+use berth_model::image::ImageOnHost;
 use berth_model::storage::{BackupAction, BackupCall, EtcdAction};
 use berth_model::{Actor, Name, Uid};
 use berth_planner::PlannerIndex;
@@ -266,6 +267,7 @@ impl Control {
         }
         let mut cluster = GuestCluster::clone(find_guest_cluster(&trial, target)?);
         let (spec, before) = (cluster.spec.clone(), find_guest_cluster(view, target).ok().map(|before| &before.spec));
+        assume_import_is_reported(&mut trial, &spec.image);
         let (mut index, mut replaced) = (PlannerIndex::default(), Vec::new());
         for pool in spec.pools() {
             let earlier = before.and_then(|before| before.pool(&pool.name));
@@ -287,9 +289,8 @@ impl Control {
             if is_other && !is_in_use && count > 0 {
                 // Nodes that have not joined are deleted first, so their room and their quota become free.
                 let tried = self.try_node(&mut trial.clone(), &mut index, &mut cluster.clone(), pool, "a new node");
-                tried.or_else(
-                    |error| if ["BE-2091", "BE-2052"].contains(&&*error.code) { Ok(()) } else { Err(error) },
-                )?;
+                tried
+                    .or_else(|error| if ["BE-2091", "BE-2052"].contains(&error.code) { Ok(()) } else { Err(error) })?;
             }
             replaced.extend((is_other && is_in_use && count <= pool.count as usize).then_some(pool));
         }
@@ -345,6 +346,20 @@ impl Control {
         }
         cluster.nodes.push(node);
         Ok(())
+    }
+}
+
+/// A host reports an imported image only when it has read it once more, which takes seconds. Nodes can wait for that.
+fn assume_import_is_reported(trial: &mut Cluster, name: &Name) {
+    let is_imported = trial.imported_image_names().any(|imported| imported == name);
+    let Some(image) = trial.images.get(name).map(|image| image.spec).filter(|_| is_imported) else { return };
+    if trial.hosts.values().any(|host| host.images.contains_key(&image.sha256)) {
+        return;
+    }
+    for (uid, mut host) in trial.hosts.clone() {
+        let verified = ImageOnHost::Verified { virtual_size: image.virtual_size };
+        Arc::make_mut(&mut host).images.insert(image.sha256, verified);
+        trial.hosts.insert(uid, host);
     }
 }
 
