@@ -90,6 +90,9 @@ pub struct Config {
     /// own processes always are. Needs systemd. Default: `true` on the system image, otherwise `false`.
     #[serde(default = "Config::default_isolate_threads")]
     pub isolate_threads: bool,
+    /// How long a shutdown of the machine waits for its VMs to migrate. With 0 they are shut down at once. Default: 300.
+    #[serde(default = "Config::default_shutdown_drain_seconds")]
+    pub shutdown_drain_seconds: u32,
     /// Number of 2 MiB hugepages on the whole host, which the daemon requests from the kernel when it starts. Default:
     /// the number is not changed.
     #[serde(default)]
@@ -296,6 +299,10 @@ impl Config {
     fn default_sysfs_root() -> PathBuf {
         "/".into()
     }
+    const fn default_shutdown_drain_seconds() -> u32 {
+        300
+    }
+
     fn default_isolate_threads() -> bool {
         berth_update::install::running_version().is_ok()
     }

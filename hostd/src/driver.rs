@@ -15,6 +15,7 @@ use berth_host::migration::MigrationEvent;
 use berth_host::session::ConnectionId;
 use berth_host::shared_cpus::ThreadSplit;
 use berth_keeper::protocol::ToKeeper;
+use berth_model::Millis;
 use berth_model::session::{ToController, Trust};
 use berth_model::{Name, Uid, VmUid};
 use berth_pki::Credentials;
@@ -95,8 +96,11 @@ impl Handle {
     }
 
     /// Shuts down all VMs because the machine is shutting down, and waits until they are off or their grace periods are over.
-    pub(crate) async fn shut_down_vms(&self) {
-        self.send(Input::HostShutdown).await;
+    ///
+    /// Before that, they have `drain_limit` to migrate.
+    pub(crate) async fn shut_down_vms(&self, drain_limit: Millis) {
+        self.send(if drain_limit == Millis(0) { Input::HostShutdown } else { Input::DrainAndShutDown(drain_limit) })
+            .await;
         self.vms_shut_down.cancelled().await;
     }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use berth_host::agent::Input;
 use berth_libvirt::{Capabilities, EventSubscription, LibvirtBackend};
+use berth_model::Millis;
 use berth_model::condition::{Condition, ConditionStatus};
 use berth_model::host::StoragePool;
 use berth_model::vm::Accelerator;
@@ -103,7 +104,8 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), Star
     if let Some(links) = daemon.migration_links.take() {
         tasks.spawn("migrations", Arc::clone(&migrations).serve(links));
     }
-    tasks.spawn("shutdown", stop_after_vms(shutdown, handle.clone(), stop.clone()));
+    let drain_limit = Millis::seconds(config.shutdown_drain_seconds.into());
+    tasks.spawn("shutdown", stop_after_vms(shutdown, handle.clone(), drain_limit, stop.clone()));
     tasks.spawn("keeper", keeper_link::run(berth_keeper::protocol::socket_path(&config.keeper_dir()), handle.clone()));
     let firmware = storage::firmware::follower::run(Arc::clone(backend.storage()), handle.firmware_vms(), stop.clone());
     let firmware = berth_telemetry::tasks::spawn_until(&stop, "firmware state", firmware);
@@ -129,6 +131,10 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), Star
     tasks.spawn_endless("neighbours", neighbours::watch_neighbours(Arc::clone(&backend), handle.clone()));
     tasks.spawn("clients of Ceph", storage::ceph::note_remaining_clients(Arc::clone(backend.storage())));
     tasks.spawn("disk faults", storage::disk_faults::watch(Arc::clone(backend.storage()), handle.clone()));
+    tasks.spawn_endless(
+        "returning pools",
+        storage::report_returning_pools(Arc::clone(backend.storage()), handle.clone()),
+    );
     let needed = needed_addresses::watch(backend.networks().clone(), handle.clone(), config.controllers.clone());
     tasks.spawn("needed addresses", needed);
     tasks.spawn_endless("images", images::watch_images(Arc::clone(&backend), handle));
@@ -151,11 +157,11 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), Star
 }
 
 /// Stops the daemon when it is asked to. If the machine is shutting down, its VMs are shut down before that.
-async fn stop_after_vms(shutdown: CancellationToken, handle: Handle, stop: CancellationToken) {
+async fn stop_after_vms(shutdown: CancellationToken, handle: Handle, drain_limit: Millis, stop: CancellationToken) {
     shutdown.cancelled().await;
     if spawn_blocking(supervisor::is_machine_shutting_down).await.unwrap_or_default() {
-        tracing::info!("this machine is shutting down, so its VMs are shut down first");
-        let mut shutting_down = pin!(handle.shut_down_vms());
+        tracing::info!("this machine is shutting down, so its VMs migrate or are shut down first");
+        let mut shutting_down = pin!(handle.shut_down_vms(drain_limit));
         loop {
             supervisor::extend_stop_timeout(STOP_TIMEOUT_EXTENSION);
             if timeout(STOP_TIMEOUT_EXTENSION / 3, &mut shutting_down).await.is_ok() {

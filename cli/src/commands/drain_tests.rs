@@ -40,6 +40,8 @@ fn wire_drain(state: v1::DrainState) -> v1::Drain {
         evacuated: 1,
         partial: false,
         waits_for: String::new(),
+        staying: Vec::new(),
+        owners: Vec::new(),
     }
 }
 

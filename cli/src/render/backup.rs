@@ -87,7 +87,8 @@ pub(crate) fn status(vms: &[VmBackupsView], all_projects: bool, style: Style) ->
         let schedules = if vm.overdue.is_empty() {
             Cell::plain(text_or_dash(&vm.schedules.join(",")))
         } else {
-            Cell::toned(format!("overdue: {}", vm.overdue.join(",")), Tone::Bad)
+            let cause = if vm.waits_for.is_empty() { String::new() } else { format!(" ({})", vm.waits_for) };
+            Cell::toned(format!("overdue: {}{cause}", vm.overdue.join(",")), Tone::Bad)
         };
         table.add_row([
             Cell::plain(&vm.project),

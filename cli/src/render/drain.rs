@@ -85,9 +85,13 @@ pub(crate) fn summary(DrainView { metadata, spec, status, .. }: &DrainView) -> S
         "Running" => format!("draining {host} until {} at the latest\n", spec.deadline),
         "Done" => {
             let duration = format_measured(status.state_since.since(metadata.created_at).0);
-            format!(
+            let mut text = format!(
                 "{host} is drained: {evacuated} evacuated in {duration}; 'berth host uncordon {host}' lets it take VMs again\n"
-            )
+            );
+            for vm in &status.staying {
+                let _ = writeln!(text, "{} is stopped and stays: {}", vm.vm, single_line(&vm.waits_for));
+            }
+            text
         }
         other => format!(
             "the drain of {host} is {}: {evacuated} evacuated, {} left; the host stays cordoned\n",
@@ -99,7 +103,11 @@ pub(crate) fn summary(DrainView { metadata, spec, status, .. }: &DrainView) -> S
 
 /// The section of `berth host show`.
 pub(crate) fn details(DrainView { metadata, spec, status, .. }: &DrainView, style: Style) -> String {
-    let scope = if spec.partial { "; only those that were evicted through the Kubernetes API" } else { "" };
+    let scope = match (spec.partial, status.owners.iter().any(|owner| owner == "Shutdown")) {
+        (true, true) => "; only those that can migrate before the shutdown",
+        (true, false) => "; only those that were evicted through the Kubernetes API",
+        (false, _) => "",
+    };
     let mut rows = vec![
         ("State", format!("{} since {}", status.state, time_with_age(status.state_since, style))),
         ("Started", time_with_age(metadata.created_at, style)),
@@ -107,11 +115,15 @@ pub(crate) fn details(DrainView { metadata, spec, status, .. }: &DrainView, styl
         ("VMs", format!("{} evacuated, {} left{scope}", status.evacuated, status.remaining.len())),
     ];
     rows.extend((!status.waits_for.is_empty()).then(|| ("Obstacle", single_line(&status.waits_for))));
+    rows.extend((!status.owners.is_empty()).then(|| ("Cordoned by", status.owners.join(", ").to_lowercase())));
     let mut text = section("Drain", &rows);
-    if !status.remaining.is_empty() {
+    if !status.remaining.is_empty() || !status.staying.is_empty() {
         let mut table = Table::new(["VM", "STATE"]);
         for vm in &status.remaining {
             table.add_row([Cell::plain(&vm.vm), Cell::plain(vm_state(vm))]);
+        }
+        for vm in &status.staying {
+            table.add_row([Cell::plain(&vm.vm), Cell::plain(format!("stopped, and stays: {}", vm_state(vm)))]);
         }
         text.push_str(&indented(&table.render(style.colour)));
     }

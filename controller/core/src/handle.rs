@@ -29,11 +29,13 @@ pub use vm_plan::PlannedVm;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_model::Uid;
 use berth_model::access::Right;
 use berth_model::host::Host;
 use berth_model::vm::{Vm, VmStatus};
 use berth_model::{Actor, RequestId, Revision};
 use berth_state::apply::check_required_version;
+
 use berth_state::requests::Lookup;
 use berth_state::{Batch, Body, Cluster, Command, CommandAnswer, Outcome, Rejection, may_ask};
 
@@ -125,6 +127,8 @@ impl std::fmt::Debug for Control {
     }
 }
 
+/// A host stops a backup within seconds, and clients wait longer than this.
+const GIVE_WAY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(8);
 /// How long an answer waits until this member has applied the change. A member that is further behind returns an
 /// error instead of an older state.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -227,7 +231,41 @@ impl Control {
         self.propose_change(&caller, takes, admit).await
     }
 
+    /// A command that a scheduled backup is in the way of is repeated when that has given way.
     async fn admit_and_propose(
+        &self,
+        caller: &Caller,
+        takes: RequiredRight<'_>,
+        admit: impl Fn(&Cluster) -> Result<Body, Error>,
+    ) -> Result<CommandAnswer, Error> {
+        let first = self.admit_and_propose_once(caller, takes, &admit).await?;
+        let Err(Rejection::JobRunning { job, .. }) = first.result else { return Ok(first) };
+        let view = self.view(Consistency::Linearizable).await?;
+        let wanted = admit(&view).ok().map(|body| Command { request: None, actor: caller.actor.clone(), body });
+        if !Box::pin(self.clear_way(&view, job, wanted)).await? {
+            return Ok(first);
+        }
+        // The rejection is stored under the first ID. A repeated request follows the same IDs to the last answer.
+        let request = caller.request.map(|(id, hash)| (id.for_next_attempt(), hash));
+        Box::pin(self.admit_and_propose_once(&Caller { request, actor: caller.actor.clone() }, takes, &admit)).await
+    }
+
+    /// Ends a job for `wanted` if the table of claims says so. Returns whether the job has given way.
+    async fn clear_way(&self, view: &Cluster, uid: Uid, wanted: Option<Command>) -> Result<bool, Error> {
+        let Some(job) = view.storage.jobs.get(&uid).filter(|_| view.has_claims()) else { return Ok(false) };
+        match wanted.and_then(|wanted| crate::storage::take_over_for(view, job, &wanted)) {
+            Some(command) => {
+                drop(self.consensus.propose(&crate::reconcile::build_leader_batch(vec![command], self.now())).await?);
+            }
+            None if job.gave_way_to.is_empty() => return Ok(false),
+            None => {}
+        }
+        let mut views = self.state_changes();
+        let has_ended = views.wait_for(|view| view.storage.jobs.get(&uid).is_none_or(|job| !job.is_running()));
+        Ok(tokio::time::timeout(GIVE_WAY_TIMEOUT, has_ended).await.is_ok())
+    }
+
+    async fn admit_and_propose_once(
         &self,
         caller: &Caller,
         takes: RequiredRight<'_>,

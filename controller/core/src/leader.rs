@@ -34,6 +34,7 @@ mod run;
 mod search;
 mod state_backups;
 mod streams;
+mod take_overs;
 mod time_checks;
 mod updates;
 
@@ -73,6 +74,7 @@ pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLi
         AnyDuty::new(pool_images::PoolImages::default()),
         AnyDuty::new(time_checks::TimeChecks::default()),
         AnyDuty::new(memory_relief::MemoryRelief::default()),
+        AnyDuty::new(take_overs::TakeOvers::default()),
     ]
 }
 

@@ -7,6 +7,7 @@ use berth_model::placement::Proposal;
 use berth_model::vm::Vm;
 use berth_model::{HostUid, Uid};
 use berth_state::budgets::BudgetTally;
+use berth_state::claims::Operation;
 use berth_state::mobility::MigrationCommand;
 use berth_state::{Body, Cluster};
 
@@ -38,10 +39,9 @@ impl<'a> ProposalAdmission<'a> {
 
     /// Fails with the reason why the VM stays.
     pub(crate) fn check(&mut self, vm: &Vm) -> Result<(), String> {
-        if self.view.active_migration(vm.uid()).is_some() {
-            return Err("it is migrating already".into());
-        }
-        berth_planner::migration::obstacle(self.view, vm).or_else(|| self.budgets.objection(vm)).map_or(Ok(()), Err)
+        let claim = self.view.claim_against(vm.uid(), Operation::Rebalancing).map(|claim| claim.reason());
+        let obstacle = berth_planner::migration::obstacle(self.view, vm).or(claim);
+        obstacle.or_else(|| self.budgets.objection(vm)).map_or(Ok(()), Err)
     }
 
     /// The request for a VM that has passed [`Self::check`].

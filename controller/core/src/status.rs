@@ -17,6 +17,15 @@ use crate::failover::protection;
 pub fn derive_vm_status(view: &Cluster, vm: &Vm) -> VmStatus {
     let host = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host));
     let mut status = vm_status_on(vm, host.map(AsRef::as_ref));
+    if let Some(entry) = view.awaited_cold_move(vm).filter(|_| status.phase == VmPhase::Stopped) {
+        let wait = if entry.waits_for.is_empty() { String::new() } else { format!("; {}", entry.waits_for) };
+        (status.phase, status.message) =
+            (VmPhase::Starting, format!("its host is drained, so it moves to another one first{wait}"));
+    }
+    let is_held = view.awaited_cold_move(vm).is_some() && berth_state::apply::is_confirmed_down(vm);
+    if let Some(host) = host.filter(|host| is_held && host.liveness != Liveness::Alive) {
+        status.message = format!("it is stopped, and starts when its drained host {} is on again", host.meta.name);
+    }
     status.conditions.extend(view.active_migration(vm.uid()).map(|migration| migrating_condition(view, migration)));
     status.conditions.extend(must_leave_condition(view, vm));
     status.conditions.extend(host.and_then(|host| isolated_condition(vm, host)));

@@ -89,8 +89,17 @@ pub(crate) struct PreparedVm<'a> {
 
 impl<'a> PreparedVm<'a> {
     pub(crate) fn of(index: &mut PlannerIndex, vm: &'a Vm) -> Self {
+        Self::new(index, vm, vm.assignment.is_none())
+    }
+
+    /// For a VM whose companions follow it.
+    pub(crate) fn of_leaving(index: &mut PlannerIndex, vm: &'a Vm) -> Self {
+        Self::new(index, vm, true)
+    }
+
+    fn new(index: &mut PlannerIndex, vm: &'a Vm, is_leaving: bool) -> Self {
         let equivalence_class = index.equivalence_class_index(&vm.spec);
-        let rules = RuleCosts::of(index, vm, equivalence_class);
+        let rules = RuleCosts::of(index, vm, equivalence_class, is_leaving);
         Self { demand: Demand::of(&vm.spec), equivalence_class, rules, departure: None }
     }
 

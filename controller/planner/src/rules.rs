@@ -13,6 +13,7 @@ use berth_model::placement::{RuleStrength, Selector, Spread, TopologyKey, VmAffi
 use berth_model::vm::Vm;
 
 use crate::index::{AntiAffinityTerm, NO_DOMAIN, PlannerIndex};
+use crate::migration::companions::may_go_first;
 use crate::refusal::Refusal;
 
 /// A rule with its counts.
@@ -82,15 +83,18 @@ pub(crate) struct RuleCosts {
 
 impl RuleCosts {
     /// Evaluates the rules of a VM.
-    pub(crate) fn of(index: &mut PlannerIndex, vm: &Vm, class: usize) -> Self {
+    ///
+    /// `is_leaving`: the VM is on its way to another host, and is not only compared with it.
+    pub(crate) fn of(index: &mut PlannerIndex, vm: &Vm, class: usize, is_leaving: bool) -> Self {
         let mut rules = Vec::new();
         let requested = &vm.spec.rules;
-        for VmAffinity { anti, strength, topology_key: domain, vms } in &requested.affinity {
+        for rule @ VmAffinity { anti, strength, topology_key: domain, vms } in &requested.affinity {
             let counter = index.counter_index(vm, domain, vms);
             rules.push(if *anti {
                 Rule::AntiAffinity { counter, strength: *strength }
             } else {
-                let first = index.counter_at(counter).total == 0 && vms.matches(&vm.meta.labels);
+                let first = index.counter_at(counter).total == 0 && vms.matches(&vm.meta.labels)
+                    || is_leaving && may_go_first(&index.view, vm, rule) && are_all_on_cordoned_hosts(index, counter);
                 Rule::Affinity { counter, is_first: first, strength: *strength }
             });
         }
@@ -191,6 +195,17 @@ impl RuleCosts {
             Rule::AntiAffinity { .. } | Rule::AntiAffinityOfOthers { .. } => false,
         })
     }
+}
+
+fn are_all_on_cordoned_hosts(index: &PlannerIndex, counter: usize) -> bool {
+    let counter = index.counter_at(counter);
+    let domains = &index.topology_domains[counter.key.topology_key_index].domain_by_row;
+    counter.total > 0
+        && index
+            .rows
+            .iter()
+            .zip(domains)
+            .all(|(row, domain)| row.host.spec.cordoned || counter.count_in_domain(*domain) == 0)
 }
 
 /// Number of counted VMs in the emptiest domain, among those with a host that permits the VM.

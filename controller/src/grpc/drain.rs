@@ -8,6 +8,7 @@ use berth_control::network::ip_of;
 use berth_model::Millis;
 use berth_model::access::Right;
 use berth_model::mobility::{DisruptionBudget, Drain, DrainState};
+use berth_model::vm::Vm;
 use berth_proto::convert::{budget_spec_from_wire, budget_to_wire, drain_plan_to_wire, drain_to_wire};
 use berth_proto::v1;
 use berth_proto::v1::drain_service_server::DrainService;
@@ -20,7 +21,23 @@ use super::{ServiceContext, caller, cluster, error, host, job, page, placement};
 pub(super) struct Service(pub(super) ServiceContext);
 
 pub(super) fn to_wire(view: &Cluster, drain: &Drain) -> v1::Drain {
-    drain_to_wire(drain, |vm| view.vms.get(&vm).map(|vm| &vm.meta))
+    let mut wire = drain_to_wire(drain, |vm| view.vms.get(&vm).map(|vm| &vm.meta));
+    if view.drain_holding(drain.host).is_some_and(|holding| holding.meta.uid == drain.meta.uid) {
+        let staying =
+            view.stopped_vms_of(drain).filter(|(vm, _)| !drain.is_partial && view.awaited_cold_move(vm).is_none());
+        let to_wire = |(vm, reason): (&Arc<Vm>, Option<String>)| {
+            let (project, name) = (vm.meta.project.to_string(), vm.meta.name.to_string());
+            let waits_for =
+                reason.or_else(|| (drain.state == DrainState::Done).then(|| "it could not move then".into()))?;
+            Some(v1::DrainedVm { project, name, waits_for, ..v1::DrainedVm::default() })
+        };
+        if let Some(claim) = view.job_against_drain(drain.host).filter(|_| view.is_drained(drain.host)) {
+            wire.waits_for = claim.reason();
+        }
+        wire.staying = staying.filter_map(to_wire).collect();
+        wire.owners = view.hosts[&drain.host].spec.cordoned_by.iter().map(|owner| owner.name().into()).collect();
+    }
+    wire
 }
 
 fn drain_answer(view: &Cluster, host_name: &str, revision: u64, request_id: String) -> Response<v1::DrainAnswer> {

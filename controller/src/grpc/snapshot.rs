@@ -51,7 +51,7 @@ pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
 }
 
 fn vm_backups_to_wire(vm: &Vm, backups: VmBackups<'_>) -> v1::VmBackups {
-    let VmBackups { good, damaged, latest, verified_at, schedules } = backups;
+    let VmBackups { good, damaged, latest, verified_at, schedules, waits_for } = backups;
     let names = |only_overdue: bool| {
         let listed = schedules.iter().filter(|(_, _, is_overdue)| *is_overdue || !only_overdue);
         listed.map(|(pool, name, _)| format!("{pool}/{name}")).collect()
@@ -66,6 +66,7 @@ fn vm_backups_to_wire(vm: &Vm, backups: VmBackups<'_>) -> v1::VmBackups {
         verified_at_ms: verified_at.map(Timestamp::as_millis),
         schedules: names(false),
         overdue: names(true),
+        waits_for: waits_for.unwrap_or_default(),
     }
 }
 

@@ -85,7 +85,9 @@ impl Cluster {
 
     /// Whether Ceph's consent is all that a drain lacks.
     pub fn needs_only_consent_of_ceph(&self, drain: &Drain) -> bool {
+        let waits_for_job = !self.ceph_depends_on(drain.host) || self.job_against_drain(drain.host).is_some();
         drain.state == DrainState::Running
+            && !(self.has_claims() && waits_for_job)
             && !drain.waits_for.is_empty()
             && self.absence_unknown_to_ceph(drain.host).is_none()
     }
@@ -108,9 +110,7 @@ impl Cluster {
         let ceph = self.ceph.as_ref()?;
         ceph.members.iter().filter(|member| member.host != except && ceph.runs_on(member.host)).find_map(|member| {
             let (host, name) = (self.hosts.get(&member.host)?, &member.name);
-            let is_drained =
-                self.drain_of(member.host).is_some_and(|drain| drain.state == DrainState::Done && !drain.is_partial);
-            if is_drained && host.spec.cordoned {
+            if self.is_drained(member.host) {
                 Some(format!("Ceph spares one host at a time, and {name} is drained until it is uncordoned"))
             } else {
                 (host.liveness == Liveness::Suspect)

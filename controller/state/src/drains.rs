@@ -18,6 +18,7 @@ use berth_model::vm::{RunStrategy, Vm};
 use berth_model::{HostUid, Millis, Name, Timestamp, Uid, VmUid};
 
 use crate::apply::is_confirmed_down;
+use crate::claims::{Claim, Operation};
 use crate::mobility::involves;
 use crate::{Body, Change, Cluster, ObjectVersions, Precondition};
 
@@ -186,6 +187,80 @@ impl Cluster {
         self.drains.get(&host)
     }
 
+    /// The drain that keeps a host free: while it runs, and from its end until the host is uncordoned.
+    pub fn drain_holding(&self, host: HostUid) -> Option<&Arc<Drain>> {
+        self.hosts.get(&host).filter(|host| host.spec.cordoned)?;
+        self.drain_of(host)
+            .filter(|drain| matches!(drain.state, DrainState::Running | DrainState::Done) && !drain.has_let_go)
+    }
+
+    /// Whether the machine may be switched off at any moment.
+    pub fn is_drained(&self, host: HostUid) -> bool {
+        self.drain_holding(host).is_some_and(|drain| drain.state == DrainState::Done && !drain.is_partial)
+    }
+
+    /// Whether a running drain of this host has not finished with the VM.
+    pub(crate) fn is_being_evicted(&self, host: HostUid, vm: VmUid) -> bool {
+        self.drain_of(host)
+            .is_some_and(|drain| drain.state == DrainState::Running && entry_position(drain, vm).is_some())
+    }
+
+    /// The first job that keeps a host from being drained.
+    pub fn job_against_drain(&self, host: HostUid) -> Option<Claim<'_>> {
+        self.has_claims().then(|| self.jobs_on_host(host).find(|claim| claim.holds_up(Operation::Drain)))?
+    }
+
+    /// Whether a drain that is done still moves the VMs that are started on its host.
+    pub(crate) fn moves_starting_vms(&self, drain: &Drain) -> bool {
+        self.has_claims()
+            && drain.state == DrainState::Done
+            && !drain.has_let_go
+            && self.drain_holding(drain.host).is_some()
+    }
+
+    /// The entry of a VM that the drain of its host has stopped or held back, and will start.
+    pub fn awaited_cold_move(&self, vm: &Vm) -> Option<&DrainedVm> {
+        let drain = self.drain_of(vm.assignment.as_ref()?.host)?;
+        drain.remaining.get(entry_position(drain, vm.uid())?).filter(|entry| entry.is_stopped_by_drain)
+    }
+
+    /// The stopped VMs of a host, each with the reason why this drain leaves it there; none: it moves too.
+    pub fn stopped_vms_of<'a>(&'a self, drain: &'a Drain) -> impl Iterator<Item = (&'a Arc<Vm>, Option<String>)> {
+        let stopped = self.vms_on(drain.host).filter(|vm| !self.needs_host(vm, drain.host) && !vm.meta.is_deleting());
+        stopped.map(|vm| (vm, self.reason_to_stay_stopped(drain, vm)))
+    }
+
+    /// Whether a VM is stopped on the host of a drain, and is to leave it without a copy.
+    pub fn leaves_stopped(&self, drain: &Drain, vm: &Vm) -> bool {
+        vm.assignment.as_ref().is_some_and(|assignment| assignment.host == drain.host)
+            && !self.needs_host(vm, drain.host)
+            && !vm.meta.is_deleting()
+            && self.reason_to_stay_stopped(drain, vm).is_none()
+    }
+
+    fn reason_to_stay_stopped(&self, drain: &Drain, vm: &Vm) -> Option<String> {
+        if let Some((_, file)) = self.disk_files_of(vm).find(|(_, file)| file.host.is_some()) {
+            return Some(format!("it has a disk in the local pool {}", file.pool));
+        }
+        if let Some((_, reason)) = drain.given_up.iter().find(|(uid, _)| *uid == vm.uid()) {
+            return Some(reason.clone());
+        }
+        let may_be_stopped_for_drain =
+            matches!(vm.spec.mobility.eviction, EvictionStrategy::Stop | EvictionStrategy::External);
+        let reason = if !self.has_claims() {
+            "stopped VMs leave only from cluster version 4 on"
+        } else if drain.is_partial {
+            "it was not evicted"
+        } else if may_be_stopped_for_drain && self.budgets_of(vm).next().is_some() {
+            "its disruption budget counts it as unavailable only while it stays"
+        } else if !self.hosts.get(&drain.host).is_some_and(|host| self.runs_tasks(host)) {
+            "its host runs no storage jobs at present"
+        } else {
+            return None;
+        };
+        Some(reason.into())
+    }
+
     /// When a drain begins to migrate the VMs whose owners it has told; none: never.
     pub fn end_of_wait_for_owners(&self, drain: &Drain) -> Option<Timestamp> {
         Some(drain.meta.created_at.plus(self.mobility_spec().migrate_external_after?))
@@ -233,7 +308,8 @@ impl Cluster {
         let mut drain = stored.clone();
         let was_running = drain.state == DrainState::Running;
         if was_running && !drain.is_partial {
-            for vm in self.vms_that_need(drain.host) {
+            let leaving = self.stopped_vms_of(stored).filter(|(_, reason)| reason.is_none()).map(|(vm, _)| vm);
+            for vm in self.vms_that_need(drain.host).chain(leaving) {
                 if let Err(position) = drain.remaining.binary_search_by_key(&vm.uid(), |entry| entry.vm) {
                     drain.remaining.insert(position, new_entry(vm.uid()));
                 }
@@ -246,18 +322,22 @@ impl Cluster {
                 drain.evacuated = drain.evacuated.saturating_add(1);
                 continue;
             };
-            let must_start = self.follow_evacuation(&mut entry, vm, is_running);
+            let must_start = self.follow_evacuation(&mut entry, vm, is_running || self.moves_starting_vms(stored));
             if must_start {
                 vms_to_start.push(entry.vm);
             }
-            if !must_start && self.has_left(&entry, vm, drain.host) {
-                drain.evacuated = drain.evacuated.saturating_add(1);
+            let has_left = !must_start && self.has_left(&entry, vm, drain.host);
+            if has_left && was_running && self.leaves_stopped(stored, vm) {
+                drain.remaining.push(DrainedVm { evacuation: None, ..entry });
+            } else if has_left {
+                let stays = drain.given_up.iter().any(|(uid, _)| *uid == entry.vm);
+                drain.evacuated = drain.evacuated.saturating_add(u32::from(!stays));
             } else {
                 drain.remaining.push(entry);
             }
         }
         if was_running {
-            drain.waits_for = if drain.remaining.is_empty() { self.wait_for_ceph(&drain) } else { String::new() };
+            drain.waits_for = if drain.remaining.is_empty() { self.wait_of_empty_host(&drain) } else { String::new() };
         }
         if was_running && drain.remaining.is_empty() && drain.waits_for.is_empty() {
             (drain.state, drain.state_since) = (DrainState::Done, now);
@@ -265,6 +345,13 @@ impl Cluster {
             (drain.state, drain.state_since) = (DrainState::Expired, now);
         }
         DrainReview { drain, vms_to_start }
+    }
+
+    fn wait_of_empty_host(&self, drain: &Drain) -> String {
+        match self.job_against_drain(drain.host).filter(|_| !drain.is_partial) {
+            Some(claim) => claim.reason(),
+            None => self.wait_for_ceph(drain),
+        }
     }
 
     /// Ends the evacuation of a VM if it is over. Returns whether the VM must be started again.

@@ -13,6 +13,7 @@ pub mod apply;
 pub mod backup;
 pub mod budgets;
 pub mod ceph;
+pub mod claims;
 pub mod cluster;
 pub mod command;
 pub mod digest;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use berth_model::access::Right;
-use berth_model::mobility::DrainState;
 use berth_model::update::{
     ChannelState, MachineStage, PlannedMachine, Release, Rollout, RolloutMachine, RolloutState, UpdateSettings,
     UpdateSpec,
@@ -207,9 +206,7 @@ impl Updates {
 impl Cluster {
     /// Whether a drain has emptied this host, and nothing has come back.
     pub fn is_ready_for_update(&self, host: HostUid) -> bool {
-        self.hosts.get(&host).is_some_and(|host| host.spec.cordoned)
-            && self.drain_of(host).is_some_and(|drain| drain.state == DrainState::Done && !drain.is_partial)
-            && self.vms_that_need(host).next().is_none()
+        self.is_drained(host) && self.vms_that_need(host).next().is_none() && self.job_against_drain(host).is_none()
     }
 
     /// Why the last rollout cannot be reversed now.

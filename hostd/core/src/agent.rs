@@ -16,6 +16,7 @@
 mod host_shutdown;
 mod io;
 mod keeper_link;
+mod machine_facts;
 mod migrations;
 mod reporting;
 mod scan_results;
@@ -26,7 +27,7 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use berth_model::condition::{self, Condition};
+use berth_model::condition::Condition;
 use berth_model::host::{Inventory, Orphan};
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::mobility::MigrationReport;
@@ -47,7 +48,7 @@ use crate::session::{Effect, Options, Session, SessionEvent};
 use crate::shared_cpus::{SharedCpus, ThreadSplit};
 use crate::step::Step;
 
-use host_shutdown::HostShutdown;
+use host_shutdown::{HostShutdown, LastDrain};
 pub use io::{Identity, Input, KeeperEvent, LogEvent, Output, StepResult};
 use keeper_link::KeeperLink;
 use taps::TapChanges;
@@ -132,6 +133,7 @@ pub struct Agent {
     draining: bool,
     /// Set while the machine shuts down.
     host_shutdown: Option<HostShutdown>,
+    last_drain: Option<LastDrain>,
     /// Addresses that guests were seen to use.
     guest_addresses: BTreeMap<VmUid, Vec<SeenAddress>>,
     tap_changes: TapChanges,
@@ -198,6 +200,7 @@ impl Agent {
             unlisted_domains: None,
             draining: false,
             host_shutdown: None,
+            last_drain: None,
             guest_addresses: BTreeMap::new(),
             tap_changes: TapChanges::All,
             vms_to_plan: needs_planning,
@@ -287,15 +290,8 @@ impl Agent {
                 self.scans.schedule_soon(now);
             }
             Input::DomainEvent => self.scans.is_due = true,
-            Input::Inventory(inventory) => {
-                self.inventory = Some(inventory.into());
-                self.invalidate_shared_cpus();
-            }
-            Input::Conditions(conditions) => {
-                for found in conditions {
-                    self.has_changes |= condition::set(&mut self.conditions, found);
-                }
-            }
+            Input::Inventory(inventory) => self.update_inventory(*inventory),
+            Input::Conditions(conditions) => self.update_conditions(conditions),
             Input::NetworkRefusalsChanged => self.tap_changes.add([]),
             Input::GuestAddresses(addresses) => {
                 if self.guest_addresses != addresses {
@@ -303,10 +299,7 @@ impl Agent {
                     self.replan_all();
                 }
             }
-            Input::Images(images) => {
-                self.images = Some(images.into());
-                self.has_changes = true;
-            }
+            Input::Images(images) => self.update_images(images),
             Input::DiskFault(vm, fault) => {
                 if self.ledger.entries().contains_key(&vm) {
                     self.progress.entry(vm).or_default().disk_fault = Some(fault);
@@ -321,6 +314,8 @@ impl Agent {
                 self.has_changes = true;
             }
             Input::HostShutdown => self.begin_host_shutdown(now),
+            Input::DrainAndShutDown(limit) => self.begin_last_drain(limit, now),
+            Input::PoolReturned => self.retry_failed_starts(None),
             Input::Drain => {
                 self.draining = true;
                 self.session.close(&mut effects);
@@ -474,6 +469,7 @@ impl Agent {
                         if let Some(progress) = self.progress.get_mut(&vm) {
                             progress.prepared_domain = None;
                         }
+                        self.retry_failed_starts(Some(vm));
                     }
                 }
                 // The entry was refused.
@@ -516,9 +512,10 @@ impl Agent {
     /// Writes, plans, reports and scans as far as the current state needs it, in the order that the module documentation
     /// gives.
     fn reconcile(&mut self, now: Now, outputs: &mut Vec<Output>) {
+        let end_of_drain = self.follow_last_drain(now);
         let migrations = self.advance_migrations(now, outputs);
         self.persist(outputs);
-        let mut wake_at = earliest(self.session.next_tick_at(), migrations.wake_at);
+        let mut wake_at = earliest(earliest(self.session.next_tick_at(), migrations.wake_at), end_of_drain);
         if self.pending_persist.is_none() {
             self.answer_promises(outputs);
             if !self.draining {

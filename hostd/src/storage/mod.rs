@@ -24,6 +24,8 @@ pub mod tasks;
 mod thin;
 pub(crate) mod transfer;
 
+pub(crate) use probe::report_returning_pools;
+
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -74,6 +76,7 @@ pub struct HostStorage {
     running_probes: Mutex<HashMap<Uid, Instant>>,
     /// When the last probe of a pool ended, if it has failed.
     failed_probes: Mutex<HashMap<Uid, Instant>>,
+    pool_returned: tokio::sync::Notify,
     /// VMs that a job is pausing or freezing, and whether they ran before.
     interrupted_vms: Mutex<HashMap<VmUid, bool>>,
     /// VMs that the last scan found paused, other than by a migration. One that is starting is paused too.
@@ -105,6 +108,7 @@ impl HostStorage {
             daemon: Monitor::default(),
             running_probes: Mutex::default(),
             failed_probes: Mutex::default(),
+            pool_returned: tokio::sync::Notify::new(),
             interrupted_vms: Mutex::default(),
             paused_vms: Mutex::default(),
             guest_states: Mutex::default(),

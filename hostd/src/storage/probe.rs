@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use berth_host::agent::Input;
 use berth_model::Uid;
 use berth_model::host::StoragePool;
 use berth_model::storage::{PoolAccess, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef};
@@ -15,6 +16,7 @@ use tokio::time::timeout;
 use super::outcome::{Result, failure};
 use super::tasks::Tasks;
 use super::{HostStorage, lock};
+use crate::driver::Handle;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Claiming a bucket takes a dozen requests in turn, and the first use of Ceph loads its libraries. The leader waits 15 s.
@@ -27,6 +29,14 @@ const FAILURE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The last successful probe of a pool. Locked while the next one runs.
 pub(super) type LastProbe = Arc<tokio::sync::Mutex<Option<(PoolProbe, Instant, PoolOnHost)>>>;
+
+/// Lets VMs start at once whose starts may have failed for a pool.
+pub(crate) async fn report_returning_pools(storage: Arc<HostStorage>, handle: Handle) {
+    loop {
+        storage.pool_returned.notified().await;
+        handle.send(Input::PoolReturned).await;
+    }
+}
 
 impl Tasks {
     pub async fn probe_pool(self: Arc<Self>, probe: PoolProbe) -> PoolOnHost {
@@ -55,7 +65,9 @@ impl Tasks {
         });
         let answer = answer.await;
         if matches!(answer, Ok(Ok(_))) {
-            lock(&storage.failed_probes).remove(&pool);
+            if lock(&storage.failed_probes).remove(&pool).is_some() {
+                storage.pool_returned.notify_one();
+            }
         } else {
             lock(&storage.failed_probes).insert(pool, Instant::now());
         }

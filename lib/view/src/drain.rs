@@ -38,6 +38,12 @@ pub struct DrainStatusView {
     /// Why it is not done although no VM is left.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub waits_for: String,
+    /// The stopped VMs that stay on the host.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub staying: Vec<DrainedVmView>,
+    /// Who keeps the host cordoned.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub owners: Vec<String>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -61,11 +67,27 @@ impl DrainView {
     pub fn is_running(&self) -> bool {
         self.status.state == "Running"
     }
+
+    /// Whether only a rollout or a shutdown keeps the host cordoned, and will uncordon it.
+    pub fn is_automatic(&self) -> bool {
+        !self.status.owners.is_empty() && self.status.owners.iter().all(|owner| owner != "Operator")
+    }
 }
 
 impl From<v1::Drain> for DrainView {
     fn from(wire: v1::Drain) -> Self {
-        let v1::Drain { meta, deadline_at_ms, state, state_since_ms, remaining, evacuated, partial, waits_for } = wire;
+        let v1::Drain {
+            meta,
+            deadline_at_ms,
+            state,
+            state_since_ms,
+            remaining,
+            evacuated,
+            partial,
+            waits_for,
+            staying,
+            owners,
+        } = wire;
         let to_view = |v1::DrainedVm { project, name, evacuation, attempts, waits_for }| DrainedVmView {
             vm: format!("{project}/{name}"),
             evacuation: evacuation_name(evacuation),
@@ -82,6 +104,8 @@ impl From<v1::Drain> for DrainView {
                 state_since: Timestamp::from_millis(state_since_ms),
                 evacuated,
                 remaining: remaining.into_iter().map(to_view).collect(),
+                staying: staying.into_iter().map(to_view).collect(),
+                owners,
                 waits_for,
             },
         }

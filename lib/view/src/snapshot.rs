@@ -113,13 +113,26 @@ pub struct VmBackupsView {
     pub verified_at: Option<Timestamp>,
     pub schedules: Vec<String>,
     pub overdue: Vec<String>,
+    /// What keeps its schedules from starting a backup now.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub waits_for: String,
 }
 
 impl From<v1::VmBackups> for VmBackupsView {
     fn from(wire: v1::VmBackups) -> Self {
-        let v1::VmBackups { project, vm, good, damaged, latest, backed_up_at_ms, verified_at_ms, schedules, overdue } =
-            wire;
+        let v1::VmBackups {
+            project,
+            vm,
+            good,
+            damaged,
+            latest,
+            backed_up_at_ms,
+            verified_at_ms,
+            schedules,
+            overdue,
+            waits_for,
+        } = wire;
         let [backed_up_at, verified_at] = [backed_up_at_ms, verified_at_ms].map(|at| at.map(Timestamp::from_millis));
-        Self { project, vm, good, damaged, latest, backed_up_at, verified_at, schedules, overdue }
+        Self { project, vm, good, damaged, latest, backed_up_at, verified_at, schedules, overdue, waits_for }
     }
 }

@@ -94,11 +94,31 @@ impl Default for Overcommit {
 pub struct HostSpec {
     /// The host gets no new VMs.
     pub cordoned: bool,
+    /// It stays cordoned until the last of them has let go. Empty for a cordon from below cluster version 4.
+    pub cordoned_by: BTreeSet<CordonOwner>,
     pub zone: Option<Name>,
     pub rack: Option<Name>,
     pub groups: BTreeSet<Name>,
     pub taints: BTreeSet<Taint>,
     pub overcommit: Overcommit,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum CordonOwner {
+    Operator,
+    Rollout,
+    /// The host itself, until it is back.
+    Shutdown,
+}
+
+impl CordonOwner {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Operator => "Operator",
+            Self::Rollout => "Rollout",
+            Self::Shutdown => "Shutdown",
+        }
+    }
 }
 
 impl HostSpec {
@@ -181,6 +201,10 @@ impl Host {
     pub const SCAN_CONDITION: &str = "DomainsSeen";
     /// Kind of the condition that is false while the renewal of the host's certificate is due, and fails.
     pub const RENEWAL_CONDITION: &str = "CertificateRenewed";
+    /// True while a machine that is about to shut down waits for its VMs to migrate.
+    pub const LEAVING_CONDITION: &'static str = "AboutToShutDown";
+    /// True while it shuts down the VMs that are left.
+    pub const SHUTDOWN_CONDITION: &'static str = "ShuttingDown";
     /// Kind of the condition that is false while other work than their VMs may run on dedicated threads.
     pub const ISOLATION_CONDITION: &str = "ThreadsIsolated";
     /// Kind of the condition that is false while the host cannot give its guests all the memory that they may need.

@@ -37,7 +37,7 @@ pub enum Evacuation {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DrainState {
     Running,
-    /// No VM runs on the host.
+    /// No VM runs on the host, and no job.
     Done,
     /// The deadline has passed while VMs still run there.
     Expired,
@@ -70,7 +70,7 @@ pub struct Drain {
     /// Has the name of the host, and belongs to no project.
     pub meta: Meta,
     pub host: HostUid,
-    /// Whether it concerns only the VMs that were evicted one by one, through the Kubernetes API.
+    /// Whether it concerns only some VMs: those evicted through the Kubernetes API, or those that migrate before a shutdown.
     pub is_partial: bool,
     /// No further VM is disturbed after this entry time.
     pub deadline: Timestamp,
@@ -83,6 +83,10 @@ pub struct Drain {
     pub evacuated: u32,
     /// Why it is not done although no VM is left, as a sentence; otherwise empty.
     pub waits_for: String,
+    /// The stopped VMs with shared disks that it could not move, each with the reason.
+    pub given_up: Vec<(VmUid, String)>,
+    /// Whether the host was uncordoned after it was done. A later cordon does not make the host drained again.
+    pub has_let_go: bool,
 }
 
 /// A part of the VMs that a budget selects.

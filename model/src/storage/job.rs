@@ -22,6 +22,8 @@ pub struct Job {
     pub copies: Vec<DiskCopy>,
     /// Whether an operator wants it to end. It may still succeed.
     pub is_cancelled: bool,
+    /// The name of the operation for which it was cancelled; empty if an operator has done that, or nobody.
+    pub gave_way_to: String,
     /// None while it runs.
     pub end: Option<(Timestamp, JobResult)>,
 }

@@ -45,7 +45,19 @@ impl From<PlannedEvacuation> for v1::PlannedEvacuation {
 
 /// Converts a drain. A VM that `find_vm` does not know any more has its UID as its name.
 pub fn drain_to_wire<'a>(drain: &Drain, find_vm: impl Fn(VmUid) -> Option<&'a Meta>) -> v1::Drain {
-    let Drain { meta, host: _, is_partial, deadline, state, state_since, remaining, evacuated, waits_for } = drain;
+    let Drain {
+        meta,
+        host: _,
+        is_partial,
+        deadline,
+        state,
+        state_since,
+        remaining,
+        evacuated,
+        waits_for,
+        given_up: _,
+        has_let_go: _,
+    } = drain;
     let vm_to_wire = |entry: &DrainedVm| {
         let DrainedVm {
             vm,
@@ -80,6 +92,9 @@ pub fn drain_to_wire<'a>(drain: &Drain, find_vm: impl Fn(VmUid) -> Option<&'a Me
         remaining: remaining.iter().map(vm_to_wire).collect(),
         evacuated: *evacuated,
         partial: *is_partial,
+        // They follow from the rest of the state.
+        staying: Vec::new(),
+        owners: Vec::new(),
         waits_for: waits_for.clone(),
     }
 }

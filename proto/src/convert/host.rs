@@ -12,7 +12,7 @@ use crate::v1;
 pub fn host_to_wire(host: &Host, conditions: &[Condition], used: v1::HostUse) -> v1::Host {
     let Host {
         meta,
-        spec: HostSpec { cordoned, zone, rack, groups, taints, overcommit },
+        spec: HostSpec { cordoned, cordoned_by: _, zone, rack, groups, taints, overcommit },
         address,
         boot: BootId(boot),
         liveness,

@@ -7,7 +7,19 @@ use crate::v1;
 
 /// Converts a job, without its progress. The caller gives the name of its host.
 pub fn job_to_wire(job: &Job, host: Option<&Name>) -> v1::Job {
-    let Job { meta, action, description, host: _, vm: _, vm_host: _, snapshot: _, copies: _, is_cancelled, end } = job;
+    let Job {
+        meta,
+        action,
+        description,
+        host: _,
+        vm: _,
+        vm_host: _,
+        snapshot: _,
+        copies: _,
+        is_cancelled,
+        gave_way_to: _,
+        end,
+    } = job;
     let mut wire = v1::Job {
         meta: Some(meta.into()),
         description: description.clone(),

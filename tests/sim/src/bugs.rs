@@ -78,4 +78,16 @@ pub enum InjectedBug {
     TimeNeverSetBack,
     /// Deletions by age trust the latest time of any entry
     WrongTimeBelieved,
+    /// A scheduled backup does not give way to a guest that should run
+    BackupKeepsGuestDown,
+    /// A scheduled backup does not give way to a drain
+    BackupHoldsUpDrain,
+    /// A drain is done while its host works on a job
+    DrainIgnoresJobs,
+    /// A VM that is started or restarted on a drained host runs there
+    RestartInPlace,
+    /// None of the VMs that must share a host leaves first
+    TiedVmsStay,
+    /// A drain leaves stopped VMs with shared disks on their host
+    StoppedVmStays,
 }

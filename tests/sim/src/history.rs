@@ -18,8 +18,17 @@ pub enum Scope {
     Migrations,
     /// A few VMs with and without protection, on hosts that lose the leader, their pools or their power
     Failover,
+    /// A night at a site: long scheduled backups, drains, a rollout, reboots and failovers, with limits for every wait
+    Site,
     /// Only VMs, on hosts that run no tasks and get no directories
     Vms,
+}
+
+impl Scope {
+    /// Such histories have only the faults of their plan, and no packets.
+    pub(crate) const fn has_keepers(self) -> bool {
+        matches!(self, Self::Failover | Self::Site)
+    }
 }
 
 /// What determines a history, apart from its seed.
@@ -77,7 +86,7 @@ pub(crate) fn run_plan(
     is_verbose: bool,
 ) -> Outcome {
     let draw_machine =
-        |_| if scope == Scope::Failover { specs::tiny_machine() } else { specs::small_machine(&mut plan.rng) };
+        |_| if scope.has_keepers() { specs::tiny_machine() } else { specs::small_machine(&mut plan.rng) };
     let machines = (0..plan.hosts).map(draw_machine).collect();
     let settings = Settings {
         machines,
@@ -96,8 +105,12 @@ pub(crate) fn run_plan(
     for at in &plan.request_times {
         match scope {
             Scope::Failover => world.schedule_failover(*at, FailoverEvent::SubmitOperation),
+            Scope::Site => world.schedule_at(*at, Event::SubmitSiteOperation),
             Scope::Everything | Scope::Migrations | Scope::Vms => world.schedule_at(*at, Event::SubmitRandomOperation),
         }
+    }
+    if scope == Scope::Site {
+        world.open_site();
     }
     if let Some(setup) = &plan.failover {
         world.schedule_failover(SHORT_HISTORY_START, FailoverEvent::SetUp);
@@ -122,7 +135,7 @@ pub(crate) fn run_plan(
         ConvergenceCheck { faults_end_at: plan.faults_end_at, stable_since: None, relapses: 0, converged_after: None };
     let mut steps = 0_u64;
     // Most events of a failover are counts and ticks, which do not change the state.
-    let events_per_check = EVENTS_PER_INVARIANT_CHECK * if scope == Scope::Failover { 4 } else { 1 };
+    let events_per_check = EVENTS_PER_INVARIANT_CHECK * if scope.has_keepers() { 4 } else { 1 };
     loop {
         let is_check = world.is_convergence_check_next();
         if !world.advance() {
@@ -170,6 +183,9 @@ impl ConvergenceCheck {
     fn check_whether_finished(&mut self, world: &mut World) -> bool {
         world.schedule_after(CONVERGENCE_CHECK_INTERVAL, Event::CheckConvergence);
         let now = world.now;
+        if world.settings.scope == Scope::Site {
+            world.pass_second_at_site();
+        }
         if now <= self.faults_end_at {
             if (now / CONVERGENCE_CHECK_INTERVAL).is_multiple_of(4) {
                 world.back_up();
@@ -186,7 +202,7 @@ impl ConvergenceCheck {
                 let stable_time = match world.settings.scope {
                     Scope::Everything | Scope::Vms => MIN_STABLE_TIME,
                     Scope::Migrations => SHORT_STABLE_TIME,
-                    Scope::Failover => FAILOVER_STABLE_TIME,
+                    Scope::Failover | Scope::Site => FAILOVER_STABLE_TIME,
                 };
                 return now - since >= stable_time;
             }

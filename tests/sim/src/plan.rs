@@ -1,6 +1,7 @@
 //! Derives from a seed the cluster, the times of requests, and the faults. This is a pure function of the seed.
 
 pub(crate) mod failover;
+pub(crate) mod site;
 
 use std::ops::Range;
 
@@ -353,6 +354,9 @@ impl Plan {
     pub(crate) fn new(seed: u64, scope: Scope) -> Self {
         if scope == Scope::Failover {
             return failover::plan(seed);
+        }
+        if scope == Scope::Site {
+            return site::plan(seed);
         }
         let (mut rng, is_short) = (Rng::new(seed), scope == Scope::Migrations);
         let faults_end_at = rng.within(if is_short { 25_000..45_000 } else { 50_000..90_000 });

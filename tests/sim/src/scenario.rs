@@ -27,6 +27,7 @@ impl Scenario {
     /// The seed determines only the latencies.
     pub fn run(&self, seed: u64) -> Outcome {
         let setup = Setup {
+            equipment: crate::plan::site::Equipment::default(),
             settings: self.settings,
             vms: vec![(Protection::On, SHARED_POOLS[0]); self.hosts],
             bmcs: (0..self.hosts).map(|host| self.bmc.filter(|_| host == 0)).collect(),

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::LazyLock;
 
 use berth_host::step::Step;
 use berth_model::session::{ToController, ToHost};
 use berth_state::Rejection;
+use berth_state::claims::Operation;
 
 use crate::history::Scope;
 use crate::plan::FaultKind;
@@ -30,6 +32,8 @@ pub enum EventGroup {
     Migration,
     /// Keepers, watchdogs, BMCs and fences.
     Failover,
+    /// Two operations that were under way on one host at once.
+    Meeting,
     /// Other events of interest.
     Other,
 }
@@ -48,6 +52,7 @@ impl EventGroup {
             Self::Network => "network",
             Self::Migration => "migration",
             Self::Failover => "failover",
+            Self::Meeting => "meeting",
             Self::Other => "other",
         }
     }
@@ -310,6 +315,22 @@ const EXPECTED_FAILOVER_EVENTS: [&str; 13] = [
     "power-off ignored",
 ];
 
+const EXPECTED_SITE_EVENTS: [&str; 6] = [
+    "dry run tried",
+    "forecast of failover tried",
+    "Ceph consents",
+    "Ceph objects",
+    "guest cluster ready",
+    "guest cluster upgraded",
+];
+
+/// The name of each pair of operations of which at least one takes time, the stronger first.
+pub(crate) static MEETINGS: LazyLock<BTreeMap<(Operation, Operation), String>> = LazyLock::new(|| {
+    let pairs = Operation::ALL.into_iter().flat_map(|first| Operation::ALL.map(|second| (first, second)));
+    let can_meet = |(first, second): &(Operation, Operation)| first < second && (first.lasts() || second.lasts());
+    pairs.filter(can_meet).map(|pair| (pair, format!("{} + {}", pair.0.name(), pair.1.name()))).collect()
+});
+
 impl EventCounts {
     pub(crate) fn count_event(&mut self, group: EventGroup, name: &'static str) {
         *self.0.entry((group, name)).or_default() += 1;
@@ -350,6 +371,8 @@ impl EventCounts {
         let of_failover = of(EventGroup::Command, &EXPECTED_FAILOVER_COMMANDS)
             .chain(of(EventGroup::Failover, &EXPECTED_FAILOVER_EVENTS))
             .chain(FaultKind::OF_FAILOVER.map(|(kind, _)| (EventGroup::Fault, kind.name())));
+        let meetings = MEETINGS.values().map(|name| (EventGroup::Meeting, name.as_str()));
+        let of_site = meetings.chain(of(EventGroup::Other, &EXPECTED_SITE_EVENTS));
         FaultKind::ALL
             .into_iter()
             .map(|(kind, _)| (EventGroup::Fault, kind.name()))
@@ -363,6 +386,8 @@ impl EventCounts {
             .chain(of_migrations.filter(move |_| scope != Scope::Vms))
             .filter(move |_| scope != Scope::Failover)
             .chain(of_failover.filter(move |_| scope == Scope::Failover))
+            .filter(move |_| scope != Scope::Site)
+            .chain(of_site.filter(move |_| scope == Scope::Site))
     }
 }
 

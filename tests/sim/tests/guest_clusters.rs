@@ -87,6 +87,15 @@ fn revoked_kubeconfig_stays_revoked_after_a_restore() {
 }
 
 #[test]
+fn pool_of_backups_stays_while_a_guest_cluster_uses_it() {
+    let mut simulation = Simulation::new(1);
+    expect(simulation.create_with(1, 0, Simulation::with_backups));
+    let deletion =
+        berth_state::storage::StorageCommand::DeletePool { name: name("vault"), expect: Precondition::default() };
+    assert!(simulation.command(deletion.into()).unwrap_err().contains("guest cluster prod"));
+}
+
+#[test]
 fn addons_always_have_a_valid_token_while_it_rotates() {
     let (mut simulation, prod) = (ready(1, 0), Target::named("", "prod"));
     let first = simulation.addon_token();

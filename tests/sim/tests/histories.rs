@@ -69,6 +69,16 @@ fn new_failover_histories_keep_invariants() {
 }
 
 #[test]
+fn new_site_histories_keep_invariants_and_limits() {
+    let variant = Variant { scope: Scope::Site, injected_bug: None };
+    let summary = fleet::run(fleet::RunArgs { first_seed: first_new_seed(), histories: 60, jobs: 2, variant });
+    println!("from seed {}: {summary}", first_new_seed());
+    let problems = summary.problems(variant);
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
+    assert!(summary.event_counts.get(EventGroup::Meeting, "drain + scheduled backup") > 0);
+}
+
+#[test]
 fn drain_of_several_hosts_moves_every_vm() {
     let args = ScaleArgs { hosts: 12, vms: 100, seed: 1, faults: Faults::None, drained_hosts: 3 };
     assert_eq!(scale::run(args, |_, _| {}).unwrap().failure, None);
@@ -262,4 +272,20 @@ fn start_before_the_keeper_has_its_order_is_found() {
 #[test]
 fn fence_after_a_restore_is_found() {
     assert_failover_bug_found(InjectedBug::FenceAfterRestore, "no fence after a restore until all hosts have reported");
+}
+
+#[test]
+fn faults_of_operations_at_the_same_time_are_found() {
+    for (bug, invariant) in [
+        (InjectedBug::BackupKeepsGuestDown, "a guest that could run is down"),
+        (InjectedBug::BackupHoldsUpDrain, "a scheduled backup holds up no drain"),
+        (InjectedBug::DrainIgnoresJobs, "a drain leaves no job"),
+        (InjectedBug::RestartInPlace, "nothing runs on a drained host"),
+        (InjectedBug::TiedVmsStay, "a drain moves every VM that can leave"),
+        (InjectedBug::StoppedVmStays, "stopped VMs with shared disks leave"),
+    ] {
+        let variant = Variant { scope: Scope::Site, injected_bug: Some(bug) };
+        let mut failures = (1..500).filter_map(|seed| fleet::run_history(seed, variant, false).failure);
+        assert!(failures.any(|failure| failure.starts_with(invariant)), "{bug:?} was not found by {invariant:?}");
+    }
 }

@@ -45,7 +45,10 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, args: Drain) -> R
         return Ok(ExitStatus::Ok);
     }
     session.require_fresh_reads();
-    let mut drain = match get(&mut session, &host).await?.filter(|drain| drain.is_running() && !drain.spec.partial) {
+    let mut drain = match get(&mut session, &host)
+        .await?
+        .filter(|drain| drain.is_running() && !drain.spec.partial && !drain.is_automatic())
+    {
         Some(running) => {
             session.printer.print_note(&format!("{host} is being drained already, until {}", running.spec.deadline));
             if deadline.is_some() {
@@ -156,9 +159,13 @@ fn check_outcome(drain: &DrainView) -> Result<(), Failure> {
     };
     if !drain.status.waits_for.is_empty() {
         let failure = Failure::failed(format!("{host} is empty, but must stay on: {cause}")).code("BE-6091");
-        return Err(failure
-            .note(single_line(&drain.status.waits_for))
-            .hint("see 'berth ceph status', and repeat the command"));
+        return Err(failure.note(single_line(&drain.status.waits_for)).hint(
+            if drain.status.waits_for.contains("Ceph") {
+                "see 'berth ceph status', and repeat the command"
+            } else {
+                "see 'berth job list', and repeat the command"
+            },
+        ));
     }
     let stayed = render::drain::vm_count(drain.status.remaining.len());
     let failure = Failure::failed(format!("{host} is not empty: {cause}, and {stayed} stayed"))

@@ -37,10 +37,11 @@ pub(super) const MAX_LIST_LENGTH: usize = 32;
 
 /// What admission needs of its controller.
 #[derive(Clone, Copy)]
-pub(crate) struct Surroundings<'a> {
-    pub(crate) controllers: &'a [IpAddr],
-    pub(crate) random: &'a dyn Fn() -> u128,
-    pub(crate) seal: &'a dyn Seal,
+#[expect(missing_debug_implementations, reason = "it has only functions and keys")]
+pub struct Surroundings<'a> {
+    pub controllers: &'a [IpAddr],
+    pub random: &'a dyn Fn() -> u128,
+    pub seal: &'a dyn Seal,
 }
 
 pub(super) fn invalid(field: &str, problem: impl std::fmt::Display) -> Error {
@@ -64,7 +65,7 @@ pub fn find_guest_cluster<'a>(view: &'a Cluster, target: &Target) -> Result<&'a 
 }
 
 /// Returns the steps of one transaction.
-pub(crate) fn create(
+pub fn create(
     view: &Cluster,
     target: &Target,
     request: &GuestClusterRequest,
@@ -204,7 +205,7 @@ pub(crate) fn request_command(cluster: &GuestCluster, target: &Target, request: 
     GuestClusterCommand::Request { project, name, uid, request, expect: target.precondition() }.into()
 }
 
-pub(crate) fn upgrade(view: &Cluster, target: &Target, image: &str) -> Result<Vec<Body>, Error> {
+pub fn upgrade(view: &Cluster, target: &Target, image: &str) -> Result<Vec<Body>, Error> {
     let cluster = find_guest_cluster(view, target)?;
     let spec =
         GuestClusterSpec { image: spec::find_image(view, &cluster.meta.project, image)?.name, ..cluster.spec.clone() };

@@ -65,7 +65,9 @@ pub use fencing::{SetBmc, UpdateFailover, remove_bmc, set_bmc, suspend_failover,
 use fields::{check_label_changes, check_labels};
 pub use fields::{is_label_key, is_label_word, parse_image_name, parse_name, parse_project, parse_volume_name};
 pub use find::{Target, find_secret, find_snapshot, find_snapshot_disk, find_vm, find_volume};
-pub use guest_cluster::find_guest_cluster;
+pub use guest_cluster::{
+    Surroundings, create as create_guest_cluster, find_guest_cluster, upgrade as upgrade_guest_cluster,
+};
 pub use guest_cluster_request::{EtcdBackupRequest, GuestClusterRequest, KubeadmRequest, NodePoolRequest};
 pub use host::{HostTarget, UpdateHost, confirm_dead, find_host, remove_host, update_host};
 pub(crate) use image_rights::{authorise_digest, authorise_image_change, authorise_import, delete_image};

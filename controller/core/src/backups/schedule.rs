@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::storage::{BackupFacts, BackupSchedule, Job, JobAction, Pool, Retention, Snapshot};
 use berth_model::vm::Vm;
-use berth_model::{HostUid, Millis, Name, Timestamp, Uid, VolumeUid};
+use berth_model::{HostUid, Millis, Name, Timestamp, Uid, VmUid, VolumeUid};
+use berth_state::claims::Operation;
 use berth_state::storage::{BackupCommand, BackupRef, NewObject, SnapshotSource};
 use berth_state::time::MAX_ERROR;
 use berth_state::{Body, Cluster};
@@ -17,6 +18,8 @@ use super::status::{due_time, is_made_by, made_by, schedules};
 
 /// Each attempt freezes the guest and may read all its disks.
 const RETRY_DELAY: Millis = Millis::seconds(900);
+/// What a backup has given way to gets this time to begin.
+const REST_AFTER_GIVING_WAY: Millis = Millis::seconds(30);
 /// The leader asks about each removal every few seconds.
 const MAX_REMOVALS: usize = 64;
 
@@ -34,7 +37,9 @@ struct Round<'a> {
     now: Timestamp,
     fresh_uid: &'a dyn Fn() -> Uid,
     attempts: &'a mut BTreeMap<(Uid, Name, Uid), Timestamp>,
-    /// A VM cannot start or migrate while its backup waits for a turn, so each host gets one at a time.
+    /// The VMs whose backup has just given way.
+    yielded: BTreeSet<VmUid>,
+    /// A backup slows down the other guests of its host, so each host gets one at a time.
     busy_hosts: BTreeSet<HostUid>,
     /// Backups that a job reads or writes.
     in_use: BTreeSet<Uid>,
@@ -53,12 +58,23 @@ impl Scheduler {
     pub(crate) fn plan(&mut self, view: &Cluster, now: Timestamp, fresh_uid: &dyn Fn() -> Uid) -> Vec<Body> {
         // A clock that is set back must not prolong a delay.
         self.attempts.retain(|_, until| now < *until && until.since(now) <= RETRY_DELAY);
+        let has_just_ended =
+            |job: &Job| job.end.as_ref().is_some_and(|(at, _)| now.distance(*at) < REST_AFTER_GIVING_WAY);
+        let jobs = view
+            .storage
+            .jobs
+            .values()
+            .filter(|job| !job.gave_way_to.is_empty() && (job.is_running() || has_just_ended(job)));
+        let yielded: BTreeSet<VmUid> = jobs.filter_map(|job| job.vm).collect();
+        // That is no failure, so it is made up as soon as the way is free.
+        self.attempts.retain(|(_, _, subject), _| !yielded.contains(&VmUid(*subject)));
         let backing_up = view.running_jobs().filter(|job| job.writes_backup());
         let mut round = Round {
             view,
             now,
             fresh_uid,
             attempts: &mut self.attempts,
+            yielded,
             busy_hosts: backing_up.filter_map(|job| job.host).collect(),
             in_use: view.running_jobs().filter_map(|job| Some(view.snapshot_of_job(job)?.meta.uid)).collect(),
             commands: Vec::new(),
@@ -104,7 +120,8 @@ impl Round<'_> {
                 && view.runs_tasks(host)
                 && view.pool_space(selection.pool, host).is_ok()
                 && vm.observed.is_some()
-                && view.job_of_volume(VolumeUid(vm.meta.uid)).is_none();
+                && !self.yielded.contains(&vm.uid())
+                && view.claim_against(vm.uid(), Operation::ScheduledBackup).is_none();
             if !can_start || !self.attempt(selection, vm.meta.uid) {
                 continue;
             }
@@ -147,10 +164,11 @@ impl Round<'_> {
         let is_removal =
             |job: &Job| matches!(&job.action, JobAction::Delete { file } if file.pool == selection.pool.meta.name);
         let mut free = MAX_REMOVALS.saturating_sub(self.view.running_jobs().filter(|job| is_removal(job)).count());
-        for (_, backups) in &selection.vms {
+        for (vm, backups) in &selection.vms {
             let Some(successor) = backups.iter().find(|backup| backup.is_good()) else { continue };
+            let spared = last_backups_of_lost_disks(self.view, vm, backups);
             for backup in expired(selection.schedule, backups, self.now) {
-                if free > 0 && self.in_use.insert(backup.meta.uid) {
+                if free > 0 && !spared.contains(&backup.meta.uid) && self.in_use.insert(backup.meta.uid) {
                     self.commands.push(
                         BackupCommand::Expire { backup: BackupRef::of(backup), successor: BackupRef::of(successor) }
                             .into(),
@@ -182,6 +200,18 @@ impl Round<'_> {
         self.attempts.entry(key).or_insert(until);
         is_allowed
     }
+}
+
+/// The backups of a boot disk that has replaced one on a dead host do not have the data of that.
+fn last_backups_of_lost_disks(view: &Cluster, vm: &Vm, backups: &[&Snapshot]) -> Vec<Uid> {
+    let boot_disk = view.volumes.get(&VolumeUid(vm.meta.uid));
+    let Some(replacement) = boot_disk.filter(|disk| disk.meta.created_at > vm.meta.created_at) else {
+        return Vec::new();
+    };
+    let earlier = view.former_boot_disks(vm);
+    let losses = earlier.iter().chain([replacement]).map(|disk| disk.meta.created_at);
+    let last_before = |loss| backups.iter().find(|backup| backup.is_good() && backup.meta.created_at < loss);
+    losses.filter_map(last_before).map(|backup| backup.meta.uid).collect()
 }
 
 /// Those backups of one VM, which are sorted newest first, that need not stay (invariant: Retention keeps a good backup).

@@ -1,9 +1,11 @@
 //! Which backups each VM has.
 
+use berth_model::host::Liveness;
 use berth_model::storage::{BackupSchedule, Pool, Snapshot};
 use berth_model::vm::Vm;
 use berth_model::{Name, Timestamp};
 use berth_state::Cluster;
+use berth_state::claims::Operation;
 
 #[derive(Debug)]
 pub struct VmBackups<'a> {
@@ -15,6 +17,8 @@ pub struct VmBackups<'a> {
     pub verified_at: Option<Timestamp>,
     /// Pool and name of each schedule that selects the VM, and whether it lacks a recent good backup of it.
     pub schedules: Vec<(&'a Name, &'a Name, bool)>,
+    /// What keeps them from starting a backup now, as a clause.
+    pub waits_for: Option<String>,
 }
 
 impl<'a> VmBackups<'a> {
@@ -25,14 +29,26 @@ impl<'a> VmBackups<'a> {
             let good = made_by(view, vm, pool, name).filter(|backup| backup.is_good());
             (&pool.meta.name, name, !good.filter_map(due_time).any(|due| schedule.is_recent(due, now)))
         });
+        let schedules: Vec<_> = selecting.collect();
         Self {
+            waits_for: if schedules.is_empty() { None } else { obstacle(view, vm) },
             good: good().count(),
             damaged: view.backups_of_vm(vm.uid()).filter(|backup| !backup.damage.is_empty()).count(),
             latest: good().next(),
             verified_at: good().filter_map(|backup| backup.facts.verified_at).max(),
-            schedules: selecting.collect(),
+            schedules,
         }
     }
+}
+
+fn obstacle(view: &Cluster, vm: &Vm) -> Option<String> {
+    let Some(host) = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host)) else {
+        return Some("it is on no host".into());
+    };
+    if host.liveness != Liveness::Alive {
+        return Some(format!("host {} sends no heartbeats", host.meta.name));
+    }
+    view.claim_against(vm.uid(), Operation::ScheduledBackup).map(|claim| claim.reason())
 }
 
 /// The backups that a schedule has made, newest first.

@@ -310,6 +310,35 @@ fn retention_never_removes_the_last_good_backup() {
 }
 
 #[test]
+fn last_backup_of_a_lost_disk_stays() {
+    let mut world = world_with_schedule(daily_schedule(), &[1]);
+    pass_day(&mut world);
+    let (of_lost_disk, vm) = (backups(&world).pop().unwrap(), berth_model::testing::vm_uid(1));
+    world.pass_time(Millis::seconds(60));
+    world.confirm_dead(1);
+    world.assign(vm, host_uid(2), [1], 0);
+    world.report_vm_state(2, vm, berth_model::vm::DomainState::Running);
+    for _ in 0..4 {
+        pass_day(&mut world);
+    }
+    let kept = backups(&world);
+    assert_eq!((kept.len(), kept[0].meta.uid), (3, of_lost_disk.meta.uid));
+}
+
+#[test]
+fn backup_gives_way_only_to_a_command_that_can_succeed() {
+    let mut world = world_with_schedule(daily_schedule(), &[1]);
+    look(&mut world);
+    let (job, vm) = (world.cluster.running_jobs().next().unwrap(), berth_model::testing::vm_uid(1));
+    let gives_way = |revision| {
+        let body = Body::DeleteVm { vm, expect: Precondition { revision } };
+        let command = berth_state::Command { request: None, actor: berth_model::testing::operator_actor(), body };
+        crate::storage::take_over_for(&world.cluster, job, &command).is_some()
+    };
+    assert!(gives_way(None) && !gives_way(Some(berth_model::Revision(1))));
+}
+
+#[test]
 fn nothing_expires_while_the_time_is_in_doubt() {
     let mut world = world_with_schedule(daily_schedule(), &[1]);
     for _ in 0..4 {

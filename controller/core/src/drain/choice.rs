@@ -8,10 +8,11 @@ use std::sync::Arc;
 use berth_model::host::{Host, Liveness};
 use berth_model::mobility::{DrainState, DrainedVm, Evacuation};
 use berth_model::vm::{RunStrategy, Vm, VmPhase};
-use berth_model::{Bytes, HostUid, VmUid, VolumeUid};
+use berth_model::{Bytes, HostUid, VmUid};
 use berth_planner::PlannerIndex;
 use berth_planner::migration::{MovePlanner, find_obstacle};
 use berth_state::Cluster;
+use berth_state::claims::{Claim, Operation, Owner};
 use berth_state::drains::next_evacuations;
 
 use crate::status;
@@ -47,21 +48,26 @@ pub(super) fn turn_of(vm: &Vm, entry: &DrainedVm) -> (u32, Reverse<i32>, Reverse
 
 /// What must end before anything can be done with a VM on this host.
 pub(super) fn pending_change(view: &Cluster, host: &Host, vm: &Vm) -> Option<String> {
-    if let Some(migration) = view.active_migration(vm.uid()) {
+    let claim = view.claim_against(vm.uid(), Operation::Drain);
+    if let Some(Claim { owner: Owner::Migration(migration), .. }) = claim {
         let direction = if migration.source == host.uid() { "from" } else { "to" };
         return Some(format!("its migration {} {direction} this host has not ended", migration.meta.uid));
     }
     if host.liveness != Liveness::Alive {
         return Some(format!("host {} sends no heartbeats", host.meta.name));
     }
-    if !view.needs_host(vm, host.uid()) {
+    if vm.assignment.as_ref().is_none_or(|assignment| assignment.host != host.uid()) {
         return Some(format!("host {} has not yet removed its old domain", host.meta.name));
     }
-    if let Some(job) = view.job_of_volume(VolumeUid(vm.meta.uid)) {
-        return Some(format!("job {} ({}) must end first", job.meta.uid, job.description));
+    match claim {
+        Some(Claim { owner: Owner::Job(job), .. }) => {
+            return Some(format!("job {} ({}) must end first", job.meta.uid, job.description));
+        }
+        Some(claim) => return Some(claim.reason()),
+        None if !view.needs_host(vm, host.uid()) => return None,
+        None => {}
     }
-    let phase = status::phase_of(view, vm);
-    match phase {
+    match status::phase_of(view, vm) {
         VmPhase::Deleting => Some("it is being deleted".into()),
         VmPhase::Stopping | VmPhase::Stopped => Some("it is shutting down".into()),
         _ if vm.effective_run_strategy() == RunStrategy::Halted => Some("it is shutting down".into()),
@@ -84,7 +90,9 @@ pub(super) fn choose(
             Evacuation::PausedCopy => {
                 migration_target(view, planner, vm, entry, LIVE_ATTEMPTS + PAUSED_ATTEMPTS).map(Some)
             }
-            Evacuation::ColdMove if entry.cold_moves >= COLD_ATTEMPTS => Err(attempts_are_used_up(entry)),
+            Evacuation::ColdMove if entry.cold_moves >= COLD_ATTEMPTS => {
+                Err(Hindrance::Lasting(failed_attempts(entry)))
+            }
             Evacuation::ColdMove => cold_target(view, planner, vm).map(Some).map_err(Hindrance::Lasting),
             Evacuation::Stop | Evacuation::TellOwner => Ok(None),
         };
@@ -101,12 +109,25 @@ pub(super) fn choose(
     Err(reasons.join("; "))
 }
 
+/// The next host of a stopped VM with shared disks.
+pub(super) fn target_of_stopped(
+    view: &Cluster,
+    planner: &mut MovePlanner<'_>,
+    vm: &Arc<Vm>,
+    entry: &DrainedVm,
+) -> Result<HostUid, String> {
+    if entry.cold_moves >= COLD_ATTEMPTS {
+        return Err(failed_attempts(entry));
+    }
+    cold_target(view, planner, vm)
+}
+
 /// Why a running drain cannot migrate this VM, unless that will pass by itself.
 pub(crate) fn reason_to_stay(view: &Cluster, index: &mut PlannerIndex, vm: &Arc<Vm>) -> Option<String> {
     let host = view.hosts.get(&vm.assignment.as_ref()?.host)?;
     let drain = view.drain_of(host.uid()).filter(|drain| drain.state == DrainState::Running)?;
     let entry = drain.remaining.iter().find(|entry| entry.vm == vm.uid() && entry.evacuation.is_none())?;
-    if pending_change(view, host, vm).is_some() {
+    if pending_change(view, host, vm).is_some() || !view.needs_host(vm, host.uid()) {
         return None;
     }
     match migration_target(view, &mut MovePlanner::new(view, index), vm, entry, LIVE_ATTEMPTS) {
@@ -123,7 +144,7 @@ fn migration_target(
     max_attempts: u32,
 ) -> Result<HostUid, Hindrance> {
     if entry.attempts >= max_attempts {
-        return Err(attempts_are_used_up(entry));
+        return Err(Hindrance::Lasting(failed_attempts(entry)));
     }
     if status::phase_of(view, vm) == VmPhase::Failing {
         return Err(Hindrance::Lasting("it fails to run, so it cannot migrate".into()));
@@ -146,8 +167,8 @@ pub(super) fn cold_target(view: &Cluster, planner: &mut MovePlanner<'_>, vm: &Ar
     check_runs_tasks(planner.plan_cold(vm, None).map_err(|refusal| refusal.reason)?.host)
 }
 
-fn attempts_are_used_up(entry: &DrainedVm) -> Hindrance {
+fn failed_attempts(entry: &DrainedVm) -> String {
     let count = entry.attempts.saturating_add(entry.cold_moves);
     let last = entry.last_failure.as_ref().map(|(_, reason)| format!(", the last because: {reason}"));
-    Hindrance::Lasting(format!("{count} attempts have failed{}", last.unwrap_or_default()))
+    format!("{count} attempts have failed{}", last.unwrap_or_default())
 }

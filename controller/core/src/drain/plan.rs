@@ -1,22 +1,29 @@
 //! What a drain of a host would do, if nothing failed and nothing else changed.
 
-use berth_model::Millis;
 use berth_model::host::Host;
 use berth_model::mobility::{DrainPlan, Evacuation, PlannedEvacuation};
 use berth_model::vm::Vm;
+use berth_model::{HostUid, Millis, Uid};
 use berth_planner::PlannerIndex;
-use berth_planner::migration::{DurationEstimator, MovePlanner};
-use berth_state::Cluster;
+use berth_planner::migration::{DurationEstimator, MovePlanner, must_follow};
+use berth_state::apply::apply;
 use berth_state::budgets::BudgetTally;
-use berth_state::drains::new_entry;
+use berth_state::claims::{Operation, Owner, Verdict, decide};
+use berth_state::drains::{DEFAULT_DEADLINE, DrainCommand, new_entry};
+use berth_state::{Body, Cluster, Precondition};
 
 use super::choice::{self, Choice};
 use super::majority::{Voter, majority_warning};
+use crate::reconcile::build_leader_batch;
+use crate::storage::assumed_end;
+
+const MAX_NAMED_VMS: usize = 10;
 
 /// Compares every VM of the host with every other host, so callers run it on a thread of its own.
-pub fn plan(view: &Cluster, host: &Host, voters: &[Voter]) -> DrainPlan {
+pub fn plan(current: &Cluster, host: &Host, voters: &[Voter]) -> DrainPlan {
+    let view = &after_start(current, host);
     let mut vms: Vec<_> = view.vms_that_need(host.uid()).map(|vm| (vm, new_entry(vm.uid()))).collect();
-    vms.sort_by_key(|(vm, entry)| choice::turn_of(vm, entry));
+    vms.sort_by_cached_key(|(vm, entry)| (must_follow(view, vm), choice::turn_of(vm, entry)));
     let mut index = PlannerIndex::default();
     let mut planner = MovePlanner::new(view, &mut index);
     let (estimator, mut budgets) = (DurationEstimator::new(view), BudgetTally::new(view));
@@ -40,22 +47,58 @@ pub fn plan(view: &Cluster, host: &Host, voters: &[Voter]) -> DrainPlan {
         if matches!(evacuation, Some(Evacuation::Stop | Evacuation::TellOwner)) {
             budgets.disturb(vm);
         }
-        evacuations.push(PlannedEvacuation {
-            vm: vm.uid(),
-            project: vm.meta.project.clone(),
-            name: vm.meta.name.clone(),
-            evacuation,
-            target: target.and_then(|uid| Some((uid, view.hosts.get(&uid)?.meta.name.clone()))),
-            reason,
-            duration,
-        });
+        evacuations.push(PlannedEvacuation { evacuation, reason, duration, ..planned_move(view, vm, target) });
+    }
+    let mut staying = Vec::new();
+    for (vm, reason) in view.drain_of(host.uid()).into_iter().flat_map(|drain| view.stopped_vms_of(drain)) {
+        match reason.map_or_else(|| choice::cold_target(view, &mut planner, vm), Err) {
+            Ok(target) => evacuations.push(PlannedEvacuation {
+                reason: "it is stopped, and its disks are shared".into(),
+                ..planned_move(view, vm, Some(target))
+            }),
+            Err(reason) => staying.push(format!("{}/{} ({reason})", vm.meta.project, vm.meta.name)),
+        }
     }
     let mut warnings: Vec<String> = majority_warning(view, host, voters).into_iter().collect();
-    warnings.extend(stopped_vms_warning(view, host));
+    warnings.extend(stopped_vms_warning(host, &staying));
+    warnings.extend(current.jobs_on_host(host.uid()).filter_map(|claim| {
+        let Owner::Job(job) = claim.owner else { return None };
+        let effect = match decide(claim.operation, Operation::Drain) {
+            Verdict::TakeOver => "gives way, and its schedule repeats it",
+            Verdict::Allow | Verdict::Wait | Verdict::Refuse => "must end first; the times do not include it",
+        };
+        Some(format!("job {} ({}) {effect}", job.meta.uid, job.description))
+    }));
     if view.ceph_depends_on(host.uid()) {
         warnings.push(format!("Ceph runs on {}: the drain ends only when Ceph can spare the host", host.meta.name));
     }
     DrainPlan { duration: total_duration(view, &evacuations, &mut budgets), vms: evacuations, warnings }
+}
+
+/// The state when the drain has begun, and the jobs of its host have ended.
+fn after_start(current: &Cluster, host: &Host) -> Cluster {
+    let mut view = current.clone();
+    let (uid, expect) = (Uid::from_bits(0), Precondition::default());
+    let mut commands =
+        vec![Body::from(DrainCommand::Start { host: host.uid(), uid, deadline: DEFAULT_DEADLINE, expect })];
+    commands.extend(current.jobs_on_host(host.uid()).filter_map(|claim| match claim.owner {
+        Owner::Job(job) => assumed_end(job),
+        Owner::Migration(_) | Owner::Host(_) | Owner::Vm(_) => None,
+    }));
+    apply(&mut view, &build_leader_batch(commands, current.last_entry_time));
+    view
+}
+
+fn planned_move(view: &Cluster, vm: &Vm, target: Option<HostUid>) -> PlannedEvacuation {
+    PlannedEvacuation {
+        vm: vm.uid(),
+        project: vm.meta.project.clone(),
+        name: vm.meta.name.clone(),
+        evacuation: Some(Evacuation::ColdMove),
+        target: target.and_then(|uid| Some((uid, view.hosts.get(&uid)?.meta.name.clone()))),
+        reason: String::new(),
+        duration: Millis(0),
+    }
 }
 
 /// The longest of: one VM, all moves in as many lanes as the limits allow, and the moves of one budget in its lanes.
@@ -76,12 +119,10 @@ fn total_duration(view: &Cluster, planned: &[PlannedEvacuation], budgets: &mut B
     Millis(longest)
 }
 
-fn stopped_vms_warning(view: &Cluster, host: &Host) -> Option<String> {
-    let count = view.vms_on(host.uid()).filter(|vm| !view.needs_host(vm, host.uid())).count();
-    (count > 0).then(|| {
-        format!(
-            "stopped VMs stay on host {} with their disks, and can start only there ({count} in all); 'berth vm move' moves one",
-            host.meta.name
-        )
+fn stopped_vms_warning(host: &Host, staying: &[String]) -> Option<String> {
+    (!staying.is_empty()).then(|| {
+        let (name, count, named) =
+            (&host.meta.name, staying.len(), staying[..staying.len().min(MAX_NAMED_VMS)].join(", "));
+        format!("stopped VMs stay on host {name} with their disks ({count} in all): {named}; 'berth vm move' moves one")
     })
 }

@@ -6,15 +6,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_model::host::Host;
+use berth_model::host::{Host, Liveness};
 use berth_model::mobility::{Drain, DrainState, DrainedVm, Evacuation, MigrationState};
 use berth_model::storage::Job;
 use berth_model::vm::Vm;
 use berth_model::{HostUid, Millis, Timestamp, Uid, VmUid};
 use berth_planner::PlannerIndex;
-use berth_planner::migration::MovePlanner;
+use berth_planner::migration::{MovePlanner, are_tied};
 use berth_state::apply::is_confirmed_down;
 use berth_state::budgets::BudgetTally;
+use berth_state::claims::Operation;
 use berth_state::drains::{DrainCommand, is_settled, next_evacuations};
 use berth_state::mobility::MigrationCommand;
 use berth_state::{Body, Cluster};
@@ -32,6 +33,8 @@ const REFUSAL_LIFETIME_PER_VM: Millis = Millis(20);
 const MAX_FAILED_SEARCHES: usize = 64;
 /// `apply` counts the VMs of a project for each VM with a budget, and other commands must not wait long behind that.
 const MAX_EVACUATIONS_WITH_BUDGETS: usize = 4;
+/// Each costs a comparison with every host, and a job.
+const MAX_STOPPED_MOVES: usize = 16;
 /// After this time in the queue, a migration must still have a target, or it gives its turn to another VM.
 const QUEUE_TIMEOUT: Millis = Millis::seconds(10);
 
@@ -53,6 +56,8 @@ struct Round<'a> {
     refusal_lifetime: Millis,
     failed_searches: usize,
     evacuations_with_budgets: usize,
+    /// The VMs of the present drain whose next host is not booked yet.
+    unbooked: Vec<&'a Arc<Vm>>,
     fresh_uid: &'a dyn Fn() -> Uid,
     commands: Vec<Body>,
 }
@@ -76,6 +81,7 @@ pub(crate) fn next_commands(
         refusal_lifetime: REFUSAL_LIFETIME.max(Millis(REFUSAL_LIFETIME_PER_VM.0 * memory.refusals.len() as u64)),
         failed_searches: 0,
         evacuations_with_budgets: 0,
+        unbooked: Vec::new(),
         earlier_refusals: std::mem::take(&mut memory.refusals),
         refusals: &mut memory.refusals,
         fresh_uid,
@@ -93,6 +99,15 @@ pub(crate) fn next_commands(
     // They were chosen for the drains as the reviews leave them.
     commands.append(&mut round.commands);
     commands
+}
+
+/// What a VM that is down for its cold move waits for. Without this, it would be started on its own host for a passing reason.
+fn wait_before_copy(view: &Cluster, drain: &Drain, vm: &Vm) -> Option<String> {
+    let is_off = view.hosts.get(&drain.host).is_some_and(|host| host.liveness != Liveness::Alive);
+    if is_off && drain.state == DrainState::Done {
+        return Some(format!("host {} sends no heartbeats", drain.meta.name));
+    }
+    view.claim_against(vm.uid(), Operation::Job).map(|claim| claim.reason())
 }
 
 impl<'a> Round<'a> {
@@ -113,7 +128,7 @@ impl<'a> Round<'a> {
         for (drain, entry, vm) in moves {
             let target = if entry.job.is_none() {
                 let target = choice::cold_target(view, &mut self.planner, vm);
-                is_confirmed_down(vm).then_some(target)
+                (is_confirmed_down(vm) && wait_before_copy(view, drain, vm).is_none()).then_some(target)
             } else if let Some(job) = self.running_job(entry) {
                 // If it does not fit any more, that is mended after the job.
                 drop(self.planner.plan_cold(vm, job.host));
@@ -157,9 +172,19 @@ impl<'a> Round<'a> {
         let mut free_turns = (view.mobility_spec().limits.per_host as usize).saturating_sub(moving);
         let may_disturb = drain.state == DrainState::Running && self.now < drain.deadline;
         let has_waited_for_owners = view.end_of_wait_for_owners(drain).is_some_and(|end| self.now >= end);
+        let running: Vec<_> = view.vms_that_need(drain.host).collect();
+        let comes_last = |stopped: &Vm| !running.is_empty() && !running.iter().any(|vm| are_tied(vm, stopped));
+        self.unbooked =
+            entries.iter().filter(|(entry, _)| self.has_unbooked_target(entry)).map(|(_, vm)| *vm).collect();
         let mut waits = Vec::new();
         for (entry, vm) in entries {
             let reason = match entry.evacuation {
+                Some(Evacuation::ColdMove)
+                    if entry.job.is_none()
+                        && let Some(reason) = wait_before_copy(view, drain, vm) =>
+                {
+                    reason
+                }
                 Some(Evacuation::TellOwner) if may_disturb && has_waited_for_owners => {
                     let obstacle = self.begin_evacuation(host, entry, vm, &mut free_turns).err();
                     obstacle
@@ -168,6 +193,13 @@ impl<'a> Round<'a> {
                 }
                 Some(evacuation) => self.watch_evacuation(host, entry, vm, evacuation),
                 None if starting.contains(&entry.vm) => "it is starting".into(),
+                // They need the room on other hosts more.
+                None if may_disturb && comes_last(vm) && view.leaves_stopped(drain, vm) => {
+                    "running VMs go first".into()
+                }
+                None if may_disturb && view.leaves_stopped(drain, vm) => {
+                    self.move_stopped(host, entry, vm).err().unwrap_or_default()
+                }
                 None if may_disturb => {
                     self.begin_evacuation(host, entry, vm, &mut free_turns).err().unwrap_or_default()
                 }
@@ -179,6 +211,34 @@ impl<'a> Round<'a> {
             }
         }
         waits
+    }
+
+    /// Whether the VM is on its way to a host on which the state does not count it yet.
+    fn has_unbooked_target(&self, entry: &DrainedVm) -> bool {
+        entry.evacuation == Some(Evacuation::ColdMove)
+            || self.view.drain_migration(entry).is_some_and(|migration| migration.state == MigrationState::Queued)
+    }
+
+    fn check_companions(&self, vm: &Vm) -> Result<(), String> {
+        match self.unbooked.iter().find(|other| are_tied(vm, other)) {
+            Some(first) => Err(format!("it follows VM {}, which has no next host yet", first.meta.name)),
+            None => Ok(()),
+        }
+    }
+
+    /// Nothing is copied, so it needs no turn.
+    fn move_stopped(&mut self, host: &Host, entry: &DrainedVm, vm: &'a Arc<Vm>) -> Result<(), String> {
+        if let Some(reason) = choice::pending_change(self.view, host, vm) {
+            return Err(reason);
+        }
+        self.check_companions(vm)?;
+        if self.has_just_failed(entry) || self.commands.len() >= MAX_STOPPED_MOVES {
+            return Err("other VMs go first".into());
+        }
+        let (job, target) = ((self.fresh_uid)(), choice::target_of_stopped(self.view, &mut self.planner, vm, entry));
+        self.commands.push(DrainCommand::MoveStopped { host: host.uid(), vm: entry.vm, job, target }.into());
+        self.unbooked.push(vm);
+        Ok(())
     }
 
     /// A move that waits for a dead host, or only for its placement, uses no link.
@@ -216,8 +276,12 @@ impl<'a> Round<'a> {
             }
             Evacuation::ColdMove if entry.job.is_some() => match self.running_job(entry) {
                 Some(job) => format!("job {} ({}) must end first", job.meta.uid, job.description),
+                None if self.view.unfenced_reason(vm.uid()).is_some() => {
+                    format!("host {} has not yet removed its old domain", host.meta.name)
+                }
                 None => format!("it was moved, and is pending: {}", status::pending_message(vm)),
             },
+            Evacuation::ColdMove if is_confirmed_down(vm) => "its move begins".into(),
             Evacuation::ColdMove | Evacuation::Stop => {
                 choice::pending_change(self.view, host, vm).unwrap_or_else(|| "it is shutting down".into())
             }
@@ -236,11 +300,15 @@ impl<'a> Round<'a> {
         &mut self,
         host: &Host,
         entry: &DrainedVm,
-        vm: &Arc<Vm>,
+        vm: &'a Arc<Vm>,
         free_turns: &mut usize,
     ) -> Result<(), String> {
         if let Some(reason) = choice::pending_change(self.view, host, vm) {
             return Err(reason);
+        }
+        self.check_companions(vm)?;
+        if !self.view.needs_host(vm, host.uid()) {
+            return Err(format!("host {} has not yet removed its old domain", host.meta.name));
         }
         if let Some((_, reason)) = entry.last_failure.as_ref().filter(|_| self.has_just_failed(entry)) {
             return Err(format!("its last attempt has failed: {reason}"));
@@ -272,6 +340,7 @@ impl<'a> Round<'a> {
         }
         self.evacuations_with_budgets += usize::from(has_budget);
         *free_turns -= usize::from(needs_turn);
+        self.unbooked.extend(choice.target.map(|_| vm));
         let (evacuation, migration) = (choice.evacuation, (self.fresh_uid)());
         self.commands.push(DrainCommand::Evacuate { host: host.uid(), vm: entry.vm, evacuation, migration }.into());
         Ok(())

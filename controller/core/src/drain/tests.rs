@@ -1,5 +1,6 @@
 //! Drains from start to end, with the real state and planner. The tests play the hosts.
 
+mod emptiness;
 mod plans;
 
 use std::cell::Cell;

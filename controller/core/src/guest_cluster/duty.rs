@@ -7,10 +7,12 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use berth_model::VolumeUid;
 use berth_model::access::Right;
 use berth_model::guest_cluster::{
     EtcdBackup, GuestCluster, GuestNode, GuestRequest, NodeStage, ROLE_LABEL, digest_of, parse_version,
 };
+use berth_state::claims::Operation;
 
 use berth_model::network::{NetworkObjectKind, NetworkObjectSpec};
 use berth_model::session::UserData;
@@ -299,7 +301,11 @@ impl Round<'_, '_> {
         let (view, cluster, services) = (self.step.view, self.cluster, self.step.services);
         let deleted =
             cluster.nodes.iter().filter(|node| node.stage == NodeStage::Deleting && vm_of(view, node).is_some());
-        bodies.extend(deleted.map(|node| Body::DeleteVm { vm: node.vm, expect: Precondition::default() }));
+        bodies.extend(deleted.map(|node| {
+            let job = view.job_of_volume(VolumeUid(node.vm.0));
+            let take_over = job.and_then(|job| view.take_over(job, Operation::Deletion));
+            take_over.unwrap_or_else(|| Body::DeleteVm { vm: node.vm, expect: Precondition::default() })
+        }));
         if cluster.meta.is_deleting() {
             bodies.extend(removal(view, cluster).map_err(|error| error.message)?);
             return Ok(());

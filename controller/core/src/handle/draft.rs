@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_model::{Actor, Millis, RequestId, Revision, Timestamp};
+use berth_state::Rejection;
 use berth_state::apply::apply;
 use berth_state::{Batch, Body, Cluster, Command, CommandAnswer};
 
@@ -54,11 +55,17 @@ impl Draft {
         self.steps.is_empty()
     }
 
-    /// Adds a command, unless `apply` rejects it.
+    /// Adds a command, unless `apply` rejects it. If a scheduled backup is the reason, this adds the command that ends it.
     pub fn push(&mut self, actor: &Actor, body: impl Into<Body>) -> Result<(), Error> {
         let command = Command { request: None, actor: actor.clone(), body: body.into() };
         let mut batch = Batch { proposed_at: self.now(), commands: vec![command] };
         for answer in apply(&mut self.view, &batch).0 {
+            if let Err(Rejection::JobRunning { job, .. }) = &answer.result
+                && let Some(job) = self.view.storage.jobs.get(job)
+                && let Some(take_over) = crate::storage::take_over_for(&self.view, job, &batch.commands[0])
+            {
+                self.push(&Actor::leader(), take_over)?;
+            }
             answer.result?;
         }
         for command in &mut batch.commands {

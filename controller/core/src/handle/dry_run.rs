@@ -69,7 +69,15 @@ impl PrivateLog {
 #[async_trait]
 impl Consensus for PrivateLog {
     async fn propose(&self, batch: &Batch) -> Result<Vec<CommandAnswer>, ConsensusError> {
-        Ok(self.change(|state| apply(state, batch).0))
+        Ok(self.change(|state| {
+            let answers = apply(state, batch).0;
+            let yielding = state.running_jobs().filter(|job| !job.gave_way_to.is_empty());
+            let ends = yielding.filter_map(|job| crate::storage::assumed_end(job)).collect::<Vec<_>>();
+            if !ends.is_empty() {
+                apply(state, &reconcile::build_leader_batch(ends, batch.proposed_at));
+            }
+            answers
+        }))
     }
 
     async fn propose_as_leader(&self, batch: &Batch) -> Result<Vec<CommandAnswer>, ConsensusError> {

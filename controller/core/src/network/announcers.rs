@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use berth_model::HostUid;
 use berth_model::host::{Host, Liveness};
 use berth_model::network::{AddressAssignment, LoadBalancerSpec, Network, NetworkObject, NetworkObjectSpec};
 use berth_model::update::MachineStage;
 use berth_model::vm::Vm;
+use berth_model::{ConditionStatus, HostUid};
 use berth_state::network_objects::NetworkCommand;
 use berth_state::{Cluster, Precondition};
 
@@ -21,7 +21,9 @@ pub(super) fn decide(view: &Cluster, needed: &NeededAddresses<'_>) -> Vec<Networ
         *counts.entry(host).or_default() += 1;
     }
     let updating = view.updates.machines.values().filter(|machine| machine.stage == MachineStage::Updating);
-    let going_down = updating.filter_map(|machine| machine.plan.host).collect();
+    let mut going_down: BTreeSet<HostUid> = updating.filter_map(|machine| machine.plan.host).collect();
+    going_down.extend(view.drains.keys().filter(|host| view.is_drained(**host)));
+    going_down.extend(counts.keys().filter(|host| view.hosts.get(*host).is_some_and(|host| is_shutting_down(host))));
     let mut commands = Vec::new();
     for (key, object) in &view.network_objects {
         let (desired, assignment) = match (&object.spec, &object.assignment) {
@@ -60,6 +62,12 @@ pub(super) fn decide(view: &Cluster, needed: &NeededAddresses<'_>) -> Vec<Networ
         }
     }
     commands
+}
+
+fn is_shutting_down(host: &Host) -> bool {
+    [Host::LEAVING_CONDITION, Host::SHUTDOWN_CONDITION]
+        .into_iter()
+        .any(|kind| host.condition(kind).is_some_and(|condition| condition.status == ConditionStatus::True))
 }
 
 fn host_of(vm: &Vm) -> Option<HostUid> {

@@ -230,7 +230,7 @@ fn client_on_the_announcing_host_counts_as_its_address() {
 }
 
 #[test]
-fn load_balancer_leaves_a_host_before_its_update() {
+fn load_balancer_leaves_a_host_that_is_drained() {
     let mut leader = Leader::with_apps(["db"]);
     leader.world.apply_ok(create_object("web", NetworkObjectSpec::LoadBalancer(balancer("web"))));
     leader.settle();
@@ -247,11 +247,11 @@ fn load_balancer_leaves_a_host_before_its_update() {
     leader.world.apply_ok(
         UpdateCommand::Start { uid: vm_uid(9).0, version: String::new(), ignores_window: true, machines }.into(),
     );
-    for (step, stays) in [(MachineStep::Drain, true), (MachineStep::Update, false)] {
+    for step in [MachineStep::Drain, MachineStep::Update] {
         let revision = leader.world.cluster.updates.machines[&0].meta.revision;
         leader.world.apply_ok(UpdateCommand::Advance { position: 0, revision, step }.into());
         leader.settle();
-        assert_eq!(leader.announcer("web") == host, stays);
+        assert_ne!(leader.announcer("web"), host);
     }
 }
 

@@ -15,6 +15,7 @@ pub use export::{Export, ExportError};
 pub(crate) use images::{FetchError, ImageFetch, MissingImages, needs_clean_up, removable_images};
 pub(crate) use probes::{ProbeRound, limit_pool_state};
 pub use requests::{UploadStage, UsableClass, forgotten_job, upload_stage, usable_classes};
+pub(crate) use requests::{assumed_end, take_over_for};
 pub(crate) use search::{disk_adoptions, disk_searches, moved_orphans};
 pub(crate) use secrets::{access_of_job, access_of_pool, secret_of_job, secret_of_pool};
 pub(crate) use tasks::{firmware_task, job_task, limit_result};

@@ -8,11 +8,14 @@ use berth_model::host::Host;
 use berth_model::image::Image;
 use berth_model::storage::{ImageSource, Job, JobAction, JobResult, Pool, StorageClassSpec};
 use berth_model::{Bytes, Meta, Uid};
-use berth_state::Cluster;
+use berth_state::apply::apply;
+use berth_state::storage::StorageCommand;
+use berth_state::{Batch, Body, Cluster, Command};
 
 use crate::admit;
 use crate::error::{Error, ErrorKind};
 use crate::reader::Reader;
+use crate::reconcile::build_leader_batch;
 
 impl Reader {
     /// Finds a job of this project, or the import of any image that the caller may see.
@@ -95,4 +98,22 @@ pub fn usable_classes(view: &Cluster) -> Vec<UsableClass<'_>> {
         Some(UsableClass { meta, spec, is_implicit })
     });
     usable.collect()
+}
+
+/// The command that ends a job for another one, if the table of claims says so and nothing else is in its way.
+pub(crate) fn take_over_for(view: &Cluster, job: &Job, command: &Command) -> Option<Body> {
+    let (take_over, proposed_at) = (view.take_over(job, command.body.operation()?)?, view.last_entry_time);
+    let mut trial = view.clone();
+    apply(
+        &mut trial,
+        &build_leader_batch([take_over.clone()].into_iter().chain(assumed_end(job)).collect(), proposed_at),
+    );
+    let answer = apply(&mut trial, &Batch { proposed_at, commands: vec![command.clone()] }).0.pop()?;
+    answer.result.is_ok().then_some(take_over)
+}
+
+/// For forecasts: ends a job without a result, which leaves its volumes as they are.
+pub(crate) fn assumed_end(job: &Job) -> Option<Body> {
+    let result = JobResult::Failed { message: String::new() };
+    Some(StorageCommand::FinishJob { job: job.meta.uid, host: job.host?, result }.into())
 }

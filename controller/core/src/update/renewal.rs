@@ -8,6 +8,7 @@ use berth_model::vm::Vm;
 use berth_planner::migration::obstacle;
 use berth_state::Cluster;
 use berth_state::budgets::BudgetTally;
+use berth_state::claims::Operation;
 use berth_state::drains::permitted_evacuations;
 
 #[derive(Debug)]
@@ -32,8 +33,8 @@ impl<'a> RenewalCheck<'a> {
     }
 
     pub(crate) fn obstacle(&mut self, vm: &Vm) -> Option<String> {
-        if self.view.active_migration(vm.uid()).is_some() {
-            return Some("it is migrating".into());
+        if let Some(claim) = self.view.claim_against(vm.uid(), Operation::Rebalancing) {
+            return Some(claim.reason());
         }
         if !permitted_evacuations(vm).contains(&Evacuation::LiveMigration) {
             return Some("its eviction strategy allows no migration; restart it".into());

@@ -129,6 +129,17 @@ fn cordon_of_an_operator_outlasts_the_update() {
 }
 
 #[test]
+fn cordon_during_the_update_outlasts_it() {
+    let mut rig = Rig::new(3);
+    rig.start();
+    rig.rounds(1);
+    assert!(rig.first().1);
+    rig.patch(1, HostPatch { cordoned: Some(true), ..HostPatch::default() });
+    rig.rounds(3);
+    assert_eq!(rig.first(), (MachineStage::Done, true));
+}
+
+#[test]
 fn host_that_has_lost_a_condition_stays_cordoned() {
     let mut rig = Rig::new(3);
     rig.start();

@@ -6,6 +6,7 @@ use berth_model::HostUid;
 use berth_model::mobility::{MigrationForecast, MigrationState, TargetVerdict};
 use berth_model::vm::Vm;
 use berth_state::Cluster;
+use berth_state::claims::{Operation, Verdict, decide};
 
 use super::duration::{DurationEstimator, local_disk_bytes};
 use super::{Departure, PlannedDisks, obstacle};
@@ -17,7 +18,13 @@ use crate::index::PlannerIndex;
 pub fn forecast(view: &Cluster, vm: &Vm, to: Option<HostUid>) -> MigrationForecast {
     let is_migrating = view.active_migration(vm.uid()).is_some_and(|one| one.state != MigrationState::Queued);
     let mut forecast = MigrationForecast {
-        obstacle: if is_migrating { Some("it is migrating already".into()) } else { obstacle(view, vm) },
+        obstacle: match view.claim_against(vm.uid(), Operation::Migration) {
+            _ if is_migrating => Some("it is migrating already".into()),
+            Some(claim) if decide(claim.operation, Operation::Migration) == Verdict::TakeOver => {
+                view.migration_obstacle(vm)
+            }
+            _ => obstacle(view, vm),
+        },
         target: None,
         hosts: Vec::new(),
         memory: vm.spec.memory,
@@ -32,7 +39,7 @@ pub fn forecast(view: &Cluster, vm: &Vm, to: Option<HostUid>) -> MigrationForeca
     if let Some(row) = index.row(source) {
         index.try_uncounting(&Arc::new(vm.clone()), row);
     }
-    let mut prepared = PreparedVm::of(&mut index, vm);
+    let mut prepared = PreparedVm::of_leaving(&mut index, vm);
     prepared.departure = Departure::live(view, vm, &planned_disks);
     let mut candidates = Vec::new();
     for row in &index.rows_by_name {

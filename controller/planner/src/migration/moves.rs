@@ -1,12 +1,15 @@
 //! Chooses targets for many VMs in turn. Each sees the threads, pages, disks and rules of the earlier choices.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use berth_model::mobility::Evacuation;
 use berth_model::vm::{Resources, Vm};
-use berth_model::{HostUid, Name};
+use berth_model::{HostUid, Name, VmUid};
 use berth_state::Cluster;
+use berth_state::drains::permitted_evacuations;
 
+use super::companions::companions;
 use super::{Departure, Obstacle, PlannedDisks, TargetRefusal, find_obstacle};
 use crate::choose::{PreparedVm, TieBreaker, choose_host, evaluate_host, host_of};
 use crate::index::PlannerIndex;
@@ -14,6 +17,8 @@ use crate::refusal::{Refusal, permanent_refusal};
 
 /// A reason must fit into a line of a table or an event; the forecast lists all hosts.
 const MAX_NAMED_HOSTS: usize = 3;
+/// Hosts that are tried for VMs that must stay together, from the best for the first of them.
+const MAX_HOSTS_FOR_GROUP: usize = 32;
 
 /// Where a VM would go.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,6 +65,7 @@ pub struct MovePlanner<'a> {
     index: &'a mut PlannerIndex,
     savepoint: usize,
     planned_disks: PlannedDisks,
+    planned_vms: BTreeSet<VmUid>,
     /// Present if the moves start at once.
     traffic: Option<Traffic>,
 }
@@ -68,7 +74,14 @@ impl<'a> MovePlanner<'a> {
     /// For moves that happen one after the other: rules see each planned VM only on its target.
     pub fn new(view: &'a Cluster, index: &'a mut PlannerIndex) -> Self {
         index.sync_to(view);
-        Self { view, savepoint: index.savepoint(), index, planned_disks: PlannedDisks::default(), traffic: None }
+        Self {
+            view,
+            savepoint: index.savepoint(),
+            index,
+            planned_disks: PlannedDisks::default(),
+            planned_vms: BTreeSet::new(),
+            traffic: None,
+        }
     }
 
     /// For migrations that start now: they stay within the cluster's limits, and rules see each VM on both of its hosts.
@@ -107,7 +120,9 @@ impl<'a> MovePlanner<'a> {
         let savepoint = self.index.savepoint();
         // The source keeps its bookings: the VM needs them until it has left.
         self.index.try_uncounting(vm, source_row);
-        let (row, resources) = self.choose(vm, to, is_live).inspect_err(|_| self.index.rollback_to(savepoint))?;
+        let chosen = self.choose_for_group(vm, to, is_live, source_row);
+        let (row, resources) = chosen.inspect_err(|_| self.index.rollback_to(savepoint))?;
+        self.planned_vms.insert(vm.uid());
         let host = host_of(self.index, row);
         self.index.try_placing(vm, row, &resources);
         self.planned_disks.add(self.view, vm, host);
@@ -118,14 +133,77 @@ impl<'a> MovePlanner<'a> {
         Ok(PlannedMove { host, resources })
     }
 
-    fn choose(&mut self, vm: &Vm, to: Option<HostUid>, is_live: bool) -> Result<(usize, Resources), NoTarget> {
-        let mut prepared = PreparedVm::of(self.index, vm);
+    /// Like [`Self::choose`], among the hosts that can also take the VMs that must follow it.
+    fn choose_for_group(
+        &mut self,
+        vm: &Arc<Vm>,
+        to: Option<HostUid>,
+        is_live: bool,
+        source_row: usize,
+    ) -> Result<(usize, Resources), NoTarget> {
+        let (view, mut full_hosts) = (self.view, self.busy_hosts());
+        let mut followers = companions(view, vm);
+        followers.retain(|other| {
+            let has_target = view.active_migration(other.uid()).is_some_and(|migration| migration.target.is_some());
+            !has_target && !self.planned_vms.contains(&other.uid())
+        });
+        let mut chosen = self.choose(vm, to, is_live, full_hosts.clone())?;
+        if followers.is_empty() {
+            return Ok(chosen);
+        }
+        loop {
+            let savepoint = self.index.savepoint();
+            let (row, host) = (chosen.0, host_of(self.index, chosen.0));
+            self.index.try_placing(vm, row, &chosen.1);
+            let followed = followers.iter().try_for_each(|follower| self.place_follower(follower, source_row, row));
+            self.index.rollback_to(savepoint);
+            let Err(refusal) = followed else { return Ok(chosen) };
+            full_hosts.insert(host);
+            if to.is_some() || full_hosts.len() >= MAX_HOSTS_FOR_GROUP {
+                return Err(refusal);
+            }
+            chosen = self.choose(vm, None, is_live, full_hosts.clone()).map_err(|_| refusal)?;
+        }
+    }
+
+    fn place_follower(&mut self, vm: &Arc<Vm>, source_row: usize, row: usize) -> Result<(), NoTarget> {
+        let refused = |reason| NoTarget {
+            reason: format!("it must stay with VM {}: {reason}", vm.meta.name),
+            outlook: Outlook::Later,
+        };
+        let ways = permitted_evacuations(vm);
+        let is_live = match self.view.migration_obstacle(vm) {
+            _ if matches!(ways, [Evacuation::Stop | Evacuation::TellOwner]) => return Ok(()),
+            Some(obstacle) if !ways.contains(&Evacuation::ColdMove) => return Err(refused(obstacle)),
+            obstacle => obstacle.is_none() && !ways.contains(&Evacuation::ColdMove),
+        };
+        self.index.try_uncounting(vm, source_row);
+        let host = host_of(self.index, row);
+        let (_, resources) =
+            self.choose(vm, Some(host), is_live, BTreeSet::new()).map_err(|refusal| refused(refusal.reason))?;
+        self.index.try_placing(vm, row, &resources);
+        Ok(())
+    }
+
+    /// Those that receive as many migrations as they may.
+    fn busy_hosts(&self) -> BTreeSet<HostUid> {
+        let limit = self.view.mobility_spec().limits.per_host;
+        let arriving = self.traffic.iter().flat_map(|traffic| &traffic.arriving);
+        arriving.filter(|(_, count)| **count >= limit).map(|(host, _)| *host).collect()
+    }
+
+    fn choose(
+        &mut self,
+        vm: &Vm,
+        to: Option<HostUid>,
+        is_live: bool,
+        busy_hosts: BTreeSet<HostUid>,
+    ) -> Result<(usize, Resources), NoTarget> {
+        let mut prepared = PreparedVm::of_leaving(self.index, vm);
         let (view, index, disks) = (self.view, &*self.index, &self.planned_disks);
         prepared.departure = if is_live { Departure::live(view, vm, disks) } else { Departure::cold(vm, disks) };
-        if let Some((departure, traffic)) = prepared.departure.as_mut().zip(self.traffic.as_ref()) {
-            let limit = view.mobility_spec().limits.per_host;
-            let full = traffic.arriving.iter().filter(|(_, count)| **count >= limit);
-            departure.busy_hosts = full.map(|(host, _)| *host).collect();
+        if let Some(departure) = &mut prepared.departure {
+            departure.busy_hosts = busy_hosts;
         }
         if let Some(unfenced) = view.unfenced_reason(vm.uid()) {
             let (host, refusal) = Refusal::of_unfenced(unfenced);

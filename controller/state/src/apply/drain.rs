@@ -3,16 +3,22 @@
 //! A VM is disturbed by the same command that notes this in its drain, after the budgets and the deadline were checked. So
 //! drains that run at once cannot use the same room in a budget.
 
+use std::sync::Arc;
+
+use berth_model::host::{CordonOwner, Host};
 use berth_model::mobility::{
     DisruptionBudget, Drain, DrainState, DrainedVm, Evacuation, MigrationCause, MigrationMethod, MigrationState,
 };
-use berth_model::vm::RunStrategy;
-use berth_model::{HostUid, Meta, Millis, Name, Uid, VmUid};
+use berth_model::vm::{RunStrategy, Vm};
+use berth_model::{ConditionStatus, HostUid, Meta, Millis, Name, Uid, VmUid};
 
 use super::migration::NewMigration;
 use super::vm::find_undeleted_vm;
-use super::{budget, host_admin, migration, power, storage};
-use crate::drains::{DEFAULT_DEADLINE, DrainCommand, DrainReview, entry_position, new_entry, next_evacuations};
+use super::{budget, cordon, host_admin, migration, power, storage};
+use crate::claims::{Claim, Operation, Owner};
+use crate::drains::{
+    DEFAULT_DEADLINE, DrainCommand, DrainReview, entry_position, new_entry, next_evacuations, permitted_evacuations,
+};
 use crate::storage::StorageCommand;
 use crate::{Change, Cluster, HostPatch, Outcome, Precondition, Rejection};
 
@@ -24,7 +30,9 @@ pub(super) fn execute(
     command: &DrainCommand,
 ) -> Result<Outcome, Rejection> {
     match command {
-        DrainCommand::Start { host, uid, deadline, expect } => start(cluster, changes, *host, *uid, *deadline, *expect),
+        DrainCommand::Start { host, uid, deadline, expect } => {
+            start(CordonOwner::Operator, cluster, changes, *host, *uid, *deadline, *expect)
+        }
         DrainCommand::Cancel { host, expect } => {
             let name = host_admin::find_host(cluster, *host, *expect)?.meta.name;
             if cluster.drain_of(*host).is_none() {
@@ -65,7 +73,8 @@ fn copy_of_drain(cluster: &Cluster, host: HostUid) -> Option<Drain> {
     cluster.drain_of(host).map(|drain| Drain::clone(drain))
 }
 
-fn start(
+pub(super) fn start(
+    owner: CordonOwner,
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
     host: HostUid,
@@ -74,8 +83,11 @@ fn start(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     let cordon = HostPatch { cordoned: Some(true), ..HostPatch::default() };
-    let outcome = host_admin::update(cluster, changes, host, &cordon, expect)?;
-    if !cluster.drain_of(host).is_some_and(|drain| is_running(cluster, drain) && !drain.is_partial) {
+    // The drain of a rollout would end with a pause of that.
+    let is_of_rollout = |host: &Arc<Host>| host.spec.cordoned_by.iter().eq([&CordonOwner::Rollout]);
+    let replaces = owner == CordonOwner::Operator && cluster.hosts.get(&host).is_some_and(is_of_rollout);
+    let outcome = host_admin::update_as(owner, cluster, changes, host, &cordon, expect)?;
+    if replaces || !cluster.drain_of(host).is_some_and(|drain| is_running(cluster, drain) && !drain.is_partial) {
         let drain = new_drain(cluster, host, uid, deadline)?;
         review_and_store(cluster, changes, &drain);
     }
@@ -93,12 +105,10 @@ fn evict_vm(cluster: &mut Cluster, changes: &mut Vec<Change>, uid: VmUid) -> Res
             Drain { is_partial: true, ..new_drain(cluster, host, drain_uid, DEFAULT_DEADLINE)? }
         }
     };
-    if let Err(position) = drain.remaining.binary_search_by_key(&uid, |entry| entry.vm) {
-        drain.remaining.insert(position, new_entry(uid));
-        if drain.is_partial {
-            drain.deadline = cluster.last_entry_time.plus(DEFAULT_DEADLINE);
-        }
+    if drain.is_partial && entry_position(&drain, uid).is_none() {
+        drain.deadline = cluster.last_entry_time.plus(DEFAULT_DEADLINE);
     }
+    add_entry(&mut drain, uid);
     review_and_store(cluster, changes, &drain);
     Ok(Outcome::Vm(uid))
 }
@@ -121,6 +131,8 @@ fn new_drain(cluster: &Cluster, host: HostUid, uid: Uid, deadline: Millis) -> Re
         remaining: entries.filter(|entry| entry.evacuation.is_some()).cloned().collect(),
         evacuated: 0,
         waits_for: String::new(),
+        given_up: Vec::new(),
+        has_let_go: false,
     })
 }
 
@@ -130,6 +142,8 @@ pub(super) fn cancel(cluster: &mut Cluster, changes: &mut Vec<Change>, host: Hos
     if drain.state == DrainState::Running {
         (drain.state, drain.state_since) = (DrainState::Cancelled, cluster.last_entry_time);
     }
+    let is_uncordoned = cluster.hosts.get(&host).is_some_and(|host| !host.spec.cordoned);
+    drain.has_let_go |= cluster.has_claims() && drain.state == DrainState::Done && is_uncordoned;
     for entry in &drain.remaining {
         abort_migration(cluster, changes, entry, MigrationState::Copying, "its drain was cancelled");
         if let Some(job) = entry.job {
@@ -138,6 +152,24 @@ pub(super) fn cancel(cluster: &mut Cluster, changes: &mut Vec<Change>, host: Hos
         }
     }
     review_and_store(cluster, changes, &drain);
+}
+
+/// A drain that was done earlier says nothing about the host any more.
+pub(super) fn let_go(cluster: &mut Cluster, changes: &mut Vec<Change>, host: HostUid) {
+    if let Some(drain) =
+        copy_of_drain(cluster, host).filter(|drain| cluster.has_claims() && drain.state == DrainState::Done)
+    {
+        cluster.set_drain(changes, host, Some(Drain { has_let_go: true, ..drain }));
+    }
+}
+
+/// Before cluster version 4, nothing noted that a drained host had taken VMs again.
+pub(super) fn let_go_of_used_hosts(cluster: &mut Cluster, changes: &mut Vec<Change>) {
+    for host in cluster.drains.keys().copied().collect::<Vec<_>>() {
+        if cluster.is_drained(host) && cluster.vms_that_need(host).next().is_some() {
+            let_go(cluster, changes, host);
+        }
+    }
 }
 
 /// Aborts the drain's migration of a VM, unless that is beyond the state `latest`.
@@ -164,19 +196,36 @@ fn review_and_store(cluster: &mut Cluster, changes: &mut Vec<Change>, drain: &Dr
     for vm in vms_to_start {
         start_again(cluster, changes, vm);
     }
+    store(cluster, changes, drain);
+}
+
+/// A drain that is done keeps only the VMs that it moves for their start. If one has to run there, the host is not drained.
+fn store(cluster: &mut Cluster, changes: &mut Vec<Change>, mut drain: Drain) {
+    if cluster.has_claims() && drain.state == DrainState::Done {
+        let runs_there = |entry: &DrainedVm| {
+            let vm = cluster.vms.get(&entry.vm);
+            vm.is_some_and(|vm| cluster.needs_host(vm, drain.host) && !power::stays_down(vm))
+        };
+        if cluster.moves_starting_vms(&drain) && drain.remaining.iter().any(runs_there) {
+            (drain.state, drain.state_since) = (DrainState::Cancelled, cluster.last_entry_time);
+        } else {
+            drain.remaining.retain(|entry| entry.evacuation.is_some());
+        }
+    }
     cluster.set_drain(changes, drain.host, Some(drain));
 }
 
 fn start_again(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: VmUid) {
     if cluster.vms.get(&vm).is_some_and(|vm| vm.spec.run != RunStrategy::Halted) {
         // This is refused if its owner has deleted it meanwhile, or lets it run only once. It then stays down.
-        drop(power::start(cluster, changes, vm, ANY_REVISION));
+        drop(power::start_where_it_is(cluster, changes, vm));
     }
 }
 
 /// The drain of a host that may still disturb VMs, and the position of this VM in it.
 fn find_entry(cluster: &Cluster, host: HostUid, vm: VmUid) -> Result<(Drain, usize), Rejection> {
-    let drain = copy_of_drain(cluster, host).filter(|drain| is_running(cluster, drain));
+    let drain =
+        copy_of_drain(cluster, host).filter(|drain| is_running(cluster, drain) || cluster.moves_starting_vms(drain));
     let position = drain.as_ref().and_then(|drain| entry_position(drain, vm));
     drain.zip(position).ok_or(Rejection::PlanOutdated)
 }
@@ -196,7 +245,7 @@ fn evacuate(
     // Its budgets have counted it since its owner was told.
     let is_overdue = has_waited && entry.evacuation == Some(Evacuation::TellOwner);
     let is_its_turn = (entry.evacuation.is_none() || is_overdue)
-        && cluster.active_migration(uid).is_none()
+        && !cluster.claims_on_vm(uid).any(|claim| matches!(claim.owner, Owner::Migration(_)) && claim.holds_up(Operation::Drain))
         && cluster.needs_host(&vm, host)
         // Its owner has just stopped it, and it must not be started again.
         && vm.effective_run_strategy() != RunStrategy::Halted
@@ -241,16 +290,17 @@ fn move_stopped(
     target: &Result<HostUid, String>,
 ) -> Result<Outcome, Rejection> {
     let (mut drain, position) = find_entry(cluster, host, uid)?;
-    let entry = &mut drain.remaining[position];
     let vm = find_undeleted_vm(cluster, uid, ANY_REVISION)?;
+    let was_stopped = drain.remaining[position].evacuation.is_none() && cluster.leaves_stopped(&drain, &vm);
+    let entry = &mut drain.remaining[position];
     let is_ready = match entry.job.map(|job| cluster.storage.jobs.get(&job)) {
         None => entry.is_stopped_by_drain && power::is_confirmed_down(&vm),
         Some(last) => vm.assignment.is_none() && last.is_none_or(|last| !last.is_running()),
     };
-    if entry.evacuation != Some(Evacuation::ColdMove) || !is_ready {
+    if !was_stopped && (entry.evacuation != Some(Evacuation::ColdMove) || !is_ready) {
         return Err(Rejection::PlanOutdated);
     }
-    if entry.job.is_some() {
+    if entry.job.is_some() || was_stopped {
         entry.cold_moves = entry.cold_moves.saturating_add(1);
     }
     let begun = target.clone().and_then(|host| {
@@ -258,8 +308,12 @@ fn move_stopped(
         storage::execute(cluster, changes, &command).map_err(|refusal| refusal.to_string())
     });
     match begun {
-        Ok(_) => entry.job = Some(job),
+        Ok(_) => (entry.evacuation, entry.job) = (Some(Evacuation::ColdMove), Some(job)),
+        Err(reason) if was_stopped => drain.given_up.push((uid, reason)),
         Err(reason) => {
+            if cluster.has_claims() {
+                entry.waits_for = format!("it was started on its own host: {reason}");
+            }
             entry.last_failure = Some((cluster.last_entry_time, reason));
             if entry.job.is_none() {
                 start_again(cluster, changes, uid);
@@ -267,8 +321,77 @@ fn move_stopped(
             }
         }
     }
-    cluster.set_drain(changes, host, Some(drain));
+    store(cluster, changes, drain);
     Ok(Outcome::Vm(uid))
+}
+
+/// Whether a change would begin a run on a host that the VM must leave. A guest that runs is restarted where it is, unless
+/// its owner does that in answer to the drain.
+pub(super) fn must_move_first(cluster: &Cluster, before: &Vm, after: &Vm) -> bool {
+    let is_answer = after.restart_count > before.restart_count && cluster.is_owner_told(before);
+    let begins_run = (power::stays_down(before) || is_answer)
+        && after.effective_run_strategy() != RunStrategy::Halted
+        && !power::stays_down(after);
+    let waits_for_drain = |claim: Claim<'_>| claim.operation == Operation::Drain && claim.holds_up(Operation::Start);
+    cluster.has_claims()
+        && begins_run
+        // It would not start again.
+        && after.spec.run != RunStrategy::Once
+        && cluster.active_migration(after.uid()).is_none()
+        && cluster.claims_on_vm(after.uid()).any(waits_for_drain)
+}
+
+/// Notes that the drain of its host has kept a VM from starting, and must move and start it.
+pub(super) fn note_held_start(cluster: &mut Cluster, changes: &mut Vec<Change>, host: HostUid, vm: VmUid) {
+    let Some(mut drain) = copy_of_drain(cluster, host) else { return };
+    let position = add_entry(&mut drain, vm);
+    let entry = &mut drain.remaining[position];
+    (entry.evacuation, entry.is_stopped_by_drain) = (Some(Evacuation::ColdMove), true);
+    cluster.set_drain(changes, host, Some(drain));
+}
+
+pub(super) fn note_start_in_place(cluster: &mut Cluster, changes: &mut Vec<Change>, host: HostUid) {
+    if let Some(drain) = copy_of_drain(cluster, host).filter(|_| cluster.has_claims() && cluster.is_drained(host)) {
+        let (state, state_since) = (DrainState::Cancelled, cluster.last_entry_time);
+        review_and_store(cluster, changes, &Drain { state, state_since, ..drain });
+    }
+}
+
+fn add_entry(drain: &mut Drain, vm: VmUid) -> usize {
+    drain.remaining.binary_search_by_key(&vm, |entry| entry.vm).unwrap_or_else(|position| {
+        drain.remaining.insert(position, new_entry(vm));
+        position
+    })
+}
+
+/// Migrates the VMs of a machine that says it is about to shut down, and lets it take VMs again when it is back.
+///
+/// Other VMs shut down with the machine and start again with it, so a reboot leaves none stopped.
+pub(super) fn follow_shutdown(cluster: &mut Cluster, changes: &mut Vec<Change>, uid: HostUid) {
+    let Some(host) = cluster.hosts.get(&uid).filter(|_| cluster.has_claims()).cloned() else { return };
+    let says = |kind| host.condition(kind).is_some_and(|condition| condition.status == ConditionStatus::True);
+    let is_owner = host.spec.cordoned_by.contains(&CordonOwner::Shutdown);
+    let (is_leaving, shuts_down) = (says(Host::LEAVING_CONDITION), says(Host::SHUTDOWN_CONDITION));
+    if (is_leaving || shuts_down) && !is_owner {
+        let cordon = HostPatch { cordoned: Some(true), ..HostPatch::default() };
+        drop(host_admin::update_as(CordonOwner::Shutdown, cluster, changes, uid, &cordon, ANY_REVISION));
+    }
+    if shuts_down {
+        let is_own = !cordon::has_other_owner(cluster, uid, CordonOwner::Shutdown);
+        if is_own && cluster.drain_of(uid).is_some_and(|drain| drain.state == DrainState::Running) {
+            cancel(cluster, changes, uid);
+        }
+    } else if is_leaving && !is_owner {
+        let can_migrate = |vm: &&Arc<Vm>| {
+            permitted_evacuations(vm).contains(&Evacuation::LiveMigration) && cluster.migration_obstacle(vm).is_none()
+        };
+        for vm in cluster.vms_on(uid).filter(can_migrate).map(|vm| vm.uid()).collect::<Vec<_>>() {
+            // Only a VM that is being deleted is refused.
+            drop(evict_vm(cluster, changes, vm));
+        }
+    } else if is_owner && !is_leaving {
+        cordon::let_go(cluster, changes, uid, CordonOwner::Shutdown);
+    }
 }
 
 /// Its owner has stopped a VM, so a drain that had stopped it before must not start it again.

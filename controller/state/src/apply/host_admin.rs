@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_model::host::{Eviction, Host, HostSpec, Liveness};
+use berth_model::host::{CordonOwner, Eviction, Host, HostSpec, Liveness};
 use berth_model::placement::Proposal;
 use berth_model::vm::{Assignment, Vm};
 use berth_model::{Actor, ActorRole, HostUid, Meta, Stamp, Timestamp, VmUid};
@@ -33,6 +33,17 @@ pub(super) fn update(
     patch: &HostPatch,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
+    update_as(CordonOwner::Operator, cluster, changes, uid, patch, expect)
+}
+
+pub(super) fn update_as(
+    owner: CordonOwner,
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    uid: HostUid,
+    patch: &HostPatch,
+    expect: Precondition,
+) -> Result<Outcome, Rejection> {
     let before = find_host(cluster, uid, expect)?;
     let mut host = before.clone();
     for key in &patch.remove_labels {
@@ -40,6 +51,11 @@ pub(super) fn update(
     }
     host.meta.labels.extend(patch.set_labels.clone());
     host.spec = apply_patch(&host.spec, patch);
+    match patch.cordoned {
+        Some(true) => super::cordon::add_owner(cluster, &before, &mut host, owner),
+        Some(false) => host.spec.cordoned_by.clear(),
+        None => {}
+    }
     let counts = [
         ("labels", host.meta.labels.len(), before.meta.labels.len(), Meta::MAX_LABELS),
         ("taints", host.spec.taints.len(), before.spec.taints.len(), HostSpec::MAX),
@@ -54,6 +70,9 @@ pub(super) fn update(
     if host != before {
         host.meta.generation = host.meta.generation.next();
         cluster.put_host(changes, host);
+    }
+    if !before.spec.cordoned && patch.cordoned == Some(true) {
+        super::drain::let_go(cluster, changes, uid);
     }
     if before.spec.cordoned && patch.cordoned == Some(false) {
         super::drain::cancel(cluster, changes, uid);
@@ -84,6 +103,7 @@ fn apply_patch(current: &HostSpec, patch: &HostPatch) -> HostSpec {
     taints.extend(set_taints.iter().map(|taint| ((taint.key.clone(), taint.effect), taint.clone())));
     HostSpec {
         cordoned: cordoned.unwrap_or(current.cordoned),
+        cordoned_by: current.cordoned_by.clone(),
         zone: zone.clone().unwrap_or_else(|| current.zone.clone()),
         rack: rack.clone().unwrap_or_else(|| current.rack.clone()),
         groups: groups.clone().unwrap_or_else(|| current.groups.clone()),

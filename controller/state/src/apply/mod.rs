@@ -4,6 +4,7 @@ mod account;
 mod budget;
 mod catalog;
 mod ceph;
+mod cordon;
 mod credential;
 mod drain;
 mod failover;
@@ -230,7 +231,8 @@ fn dispatch(
             catalog::create_image(cluster, changes, at, *uid, name, labels, *spec)
         }
         Body::DeleteImage { name } => catalog::delete_image(cluster, changes, name),
-        Body::ReportHost { facts, report } => host::apply_report(cluster, changes, at, facts, report),
+        Body::ReportHost { facts, report } => host::apply_report(cluster, changes, at, facts, report)
+            .inspect(|_| drain::follow_shutdown(cluster, changes, facts.uid)),
         Body::SetLiveness { host, liveness } => host::set_liveness(cluster, changes, at, *host, *liveness),
         Body::Assign { vm, generation, host, resources } => {
             vm::assign(cluster, changes, at, *vm, *generation, *host, resources)
@@ -328,6 +330,7 @@ fn dispatch(
         Body::RaiseClusterVersion { version } => {
             update::check_version_may_rise(cluster)?;
             raise_version(cluster, *version);
+            drain::let_go_of_used_hosts(cluster, changes);
             Ok(Outcome::Done)
         }
         Body::SetLabels { vm, set, remove, expect } => vm::set_labels(cluster, changes, *vm, set, remove, *expect),

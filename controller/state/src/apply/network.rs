@@ -17,6 +17,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::network_object::refused;
 use super::{check_revision, hotplug, vm};
+use crate::claims::{self, Operation};
 use crate::cluster::Cluster;
 use crate::command::{LabelChanges, NewNetwork, Precondition};
 use crate::hash::sha256;
@@ -123,7 +124,7 @@ pub(super) fn attach_nic(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     let mut vm = Vm::clone(&*vm::find_undeleted_vm(cluster, uid, expect)?);
-    super::migration::check_not_migrating(cluster, uid)?;
+    claims::check(cluster.claims_on_vm(uid), Operation::Change)?;
     vm.spec.nics.push(nic.clone());
     let max = VmSpec::MAX_NICS;
     let too_many = (vm.spec.nic_count() > max).then(|| format!("it has {max}, the maximum"));
@@ -158,7 +159,7 @@ pub(super) fn detach_nic(
         }
         return Err(Rejection::NotFound { kind: format!("NIC of VM {}", vm.meta.name), name: mac.to_string() });
     };
-    super::migration::check_not_migrating(cluster, uid)?;
+    claims::check(cluster.claims_on_vm(uid), Operation::Change)?;
     vm.spec.nics.remove(at);
     let nic = vm.nics.remove(at);
     if vm.assignment.is_some() {

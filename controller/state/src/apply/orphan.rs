@@ -17,7 +17,8 @@ use berth_model::vm::{
 };
 use berth_model::{Bytes, Epoch, HostUid, Meta, Name, Stamp, Timestamp, VmUid, VolumeUid};
 
-use super::{check_revision, hotplug, migration, network, storage, vm, volume};
+use super::{check_revision, hotplug, network, storage, vm, volume};
+use crate::claims::{self, Operation};
 use crate::cluster::Cluster;
 use crate::command::Precondition;
 use crate::outcome::{Change, Outcome, Rejection};
@@ -185,7 +186,7 @@ pub(super) fn remove(
         .and_then(|existing| existing.assignment.as_ref())
         .is_some_and(|assignment| assignment.host != host)
     {
-        migration::check_not_migrating(cluster, uid)?;
+        claims::check(cluster.claims_on_vm(uid), Operation::Change)?;
         evict_duplicate(cluster, changes, &target, uid);
         return Ok(Outcome::Vm(uid));
     }

@@ -9,6 +9,7 @@ use berth_model::vm::{DomainState, NotStartedReason, Observed, Power, RunHistory
 
 use super::vm::find_undeleted_vm;
 use super::{hotplug, migration};
+use crate::claims::{self, Operation};
 use crate::cluster::Cluster;
 use crate::command::Precondition;
 use crate::outcome::{Change, Outcome, Rejection};
@@ -47,7 +48,25 @@ pub(super) fn start(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     let current = find_undeleted_vm(cluster, uid, expect)?;
-    let mut vm = Vm::clone(&current);
+    let vm = started(&current)?;
+    if vm != *current {
+        put_vm_that_may_start(cluster, changes, vm);
+    }
+    Ok(Outcome::Vm(uid))
+}
+
+/// Like [`start`], also on a drained host.
+pub(super) fn start_where_it_is(cluster: &mut Cluster, changes: &mut Vec<Change>, uid: VmUid) -> Result<(), Rejection> {
+    let current = find_undeleted_vm(cluster, uid, Precondition::default())?;
+    let vm = started(&current)?;
+    if vm != *current {
+        cluster.put_vm(changes, |_| vm);
+    }
+    Ok(())
+}
+
+fn started(current: &Vm) -> Result<Vm, Rejection> {
+    let mut vm = current.clone();
     if vm.power.paused {
         return Err(invalid_vm_state_error(&vm, "started", "it is paused; 'berth vm resume' resumes it"));
     }
@@ -81,10 +100,7 @@ pub(super) fn start(
             }
         }
     }
-    if vm != *current {
-        cluster.put_vm(changes, |_| vm);
-    }
-    Ok(Outcome::Vm(uid))
+    Ok(vm)
 }
 
 pub(super) fn stop(
@@ -146,7 +162,7 @@ pub(super) fn restart(
     vm.power.forced = force;
     unpause(&mut vm);
     request_run(&mut vm);
-    cluster.put_vm(changes, |_| vm);
+    put_vm_that_may_start(cluster, changes, vm);
     migration::abort_for_vm(cluster, changes, uid, "the VM was restarted");
     Ok(Outcome::Vm(uid))
 }
@@ -162,7 +178,7 @@ pub(super) fn reset(
     if vm.power.paused {
         return Err(invalid_vm_state_error(&vm, "reset", "it is paused; 'berth vm resume' resumes it"));
     }
-    migration::check_not_migrating(cluster, uid)?;
+    claims::check(cluster.claims_on_vm(uid), Operation::Control)?;
     vm.power.reset_count = vm.power.reset_count.saturating_add(1);
     cluster.put_vm(changes, |_| vm);
     Ok(Outcome::Vm(uid))
@@ -179,7 +195,7 @@ pub(super) fn pause(
         return Ok(Outcome::Vm(uid));
     }
     check_running(cluster, &vm, "paused")?;
-    migration::check_not_migrating(cluster, uid)?;
+    claims::check(cluster.claims_on_vm(uid), Operation::Control)?;
     vm.power.paused = true;
     cluster.put_vm(changes, |_| vm);
     Ok(Outcome::Vm(uid))
@@ -196,7 +212,7 @@ pub(super) fn resume(
     if !vm.power.paused && !is_paused {
         return Err(invalid_vm_state_error(&vm, "resumed", "it is not paused"));
     }
-    migration::check_not_migrating(cluster, uid)?;
+    claims::check(cluster.claims_on_vm(uid), Operation::Control)?;
     vm.power.paused = false;
     vm.power.resume_count = vm.power.resume_count.saturating_add(1);
     cluster.put_vm(changes, |_| vm);
@@ -206,9 +222,32 @@ pub(super) fn resume(
 /// Stores a VM, and aborts its migration if it must no longer run.
 pub(super) fn put_vm_that_may_stop(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: Vm) {
     let (uid, must_stop) = (vm.uid(), vm.effective_run_strategy() == RunStrategy::Halted);
-    cluster.put_vm(changes, |_| vm);
+    put_vm_that_may_start(cluster, changes, vm);
     if must_stop {
         migration::abort_for_vm(cluster, changes, uid, "the VM was stopped");
+    }
+}
+
+/// Stores a VM. On a drained host, a new run becomes a cold move.
+pub(super) fn put_vm_that_may_start(cluster: &mut Cluster, changes: &mut Vec<Change>, mut vm: Vm) {
+    let (uid, host) = (vm.uid(), vm.assignment.as_ref().map(|assignment| assignment.host));
+    let Some((before, host)) = cluster.vms.get(&uid).cloned().zip(host) else {
+        cluster.put_vm(changes, |_| vm);
+        return;
+    };
+    let must_move = super::drain::must_move_first(cluster, &before, &vm);
+    if must_move {
+        vm.power.off = true;
+        if !is_confirmed_down(&before) {
+            request_confirmation(cluster, &before, &mut vm);
+        }
+    }
+    let starts_there = stays_down(&before) && !stays_down(&vm);
+    cluster.put_vm(changes, |_| vm);
+    if must_move {
+        super::drain::note_held_start(cluster, changes, host, uid);
+    } else if starts_there {
+        super::drain::note_start_in_place(cluster, changes, host);
     }
 }
 

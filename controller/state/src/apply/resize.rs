@@ -10,7 +10,8 @@ use berth_model::{Timestamp, VmUid};
 
 use super::power::{check_confirmed_down, power_under_strategy};
 use super::vm::{check_resources_match_spec, find_undeleted_vm};
-use super::{hardware, migration, network, storage};
+use super::{hardware, network, storage};
+use crate::claims::{self, Operation};
 use crate::cluster::Cluster;
 use crate::command::Precondition;
 use crate::ledger::HostBookings;
@@ -36,7 +37,7 @@ pub(super) fn resize(
             reason: reason.into(),
         })
     };
-    migration::check_not_migrating(cluster, uid)?;
+    claims::check(cluster.claims_on_vm(uid), Operation::Change)?;
     check_confirmed_down(&vm, "resized")?;
     if spec.image != vm.spec.image || !cluster.allows_guest_change(&vm.spec.guest, &spec.guest) {
         return Err(Rejection::NotChangeableWhilePlaced { name: vm.meta.name.to_string() });
@@ -68,6 +69,6 @@ pub(super) fn resize(
     vm.spec = spec;
     vm.meta.generation = vm.meta.generation.next();
     storage::follow_size(cluster, changes, &vm);
-    cluster.put_vm(changes, |_| vm);
+    super::power::put_vm_that_may_start(cluster, changes, vm);
     Ok(Outcome::Vm(uid))
 }

@@ -3,6 +3,7 @@
 //! The command that changes the stage of a machine also starts its drain or ends its cordon, so a new leader has nothing to
 //! recover (invariant: Rollouts update only drained machines).
 
+use berth_model::host::CordonOwner;
 use berth_model::mobility::{MigrationCause, MigrationMethod};
 use berth_model::update::{
     ChannelState, MachineStage, PlannedMachine, Rollout, RolloutMachine, RolloutState, UpdateSettings, UpdateSpec,
@@ -10,10 +11,9 @@ use berth_model::update::{
 use berth_model::{ConditionStatus, Generation, HostUid, Meta, Name, Uid};
 
 use super::migration::NewMigration;
-use super::{check_revision, drain, host_admin, migration, storage};
-use crate::drains::DrainCommand;
+use super::{check_revision, cordon, drain, migration, storage};
 use crate::updates::{MachineStep, RolloutAction, UpdateCommand};
-use crate::{Change, Cluster, HostPatch, Outcome, Precondition, Rejection};
+use crate::{Change, Cluster, Outcome, Precondition, Rejection};
 
 pub(super) fn execute(
     cluster: &mut Cluster,
@@ -278,8 +278,8 @@ fn advance(
             if let Some(host) = host {
                 let uid = storage::derive_uid(machine.meta.uid, &format!("drain at {}", cluster.revision), 0);
                 let (deadline, expect) = (cluster.updates.spec().machine_timeout, Precondition::default());
-                drain::execute(cluster, changes, &DrainCommand::Start { host: host.uid(), uid, deadline, expect })?;
-                machine.holds_cordon |= !host.spec.cordoned;
+                drain::start(CordonOwner::Rollout, cluster, changes, host.uid(), uid, deadline, expect)?;
+                machine.holds_cordon |= !host.spec.cordoned || cluster.has_claims();
             }
             set_stage(cluster, changes, machine, MachineStage::Draining, "");
         }
@@ -329,7 +329,11 @@ fn set_stage(
     message: &str,
 ) {
     let is_drain_given_up = machine.stage == MachineStage::Draining && stage != MachineStage::Updating;
-    if let Some(host) = machine.plan.host.filter(|_| is_drain_given_up) {
+    let is_own = |host: &HostUid| {
+        !cluster.has_claims()
+            || cluster.drain_of(*host).is_some_and(|drain| drain.meta.created_at == machine.stage_since)
+    };
+    if let Some(host) = machine.plan.host.filter(|host| is_drain_given_up && is_own(host)) {
         drain::cancel(cluster, changes, host);
     }
     if stage == MachineStage::Done || is_drain_given_up && !machine.is_changed {
@@ -342,9 +346,7 @@ fn set_stage(
 
 fn end_cordon(cluster: &mut Cluster, changes: &mut Vec<Change>, machine: &mut RolloutMachine) {
     if let (true, Some(host)) = (std::mem::take(&mut machine.holds_cordon), machine.plan.host) {
-        let patch = HostPatch { cordoned: Some(false), ..HostPatch::default() };
-        // This is refused only for a host that was removed.
-        drop(host_admin::update(cluster, changes, host, &patch, Precondition::default()));
+        cordon::let_go(cluster, changes, host, CordonOwner::Rollout);
     }
 }
 

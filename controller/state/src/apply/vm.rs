@@ -10,6 +10,7 @@ use berth_model::vm::{Assignment, NodePages, NumaPolicy, Resources, SmtPolicy, U
 use berth_model::{Epoch, Generation, HostUid, Meta, Name, Revision, Timestamp, VmUid, VolumeUid};
 
 use super::{check_revision, hardware, migration, network, storage, volume};
+use crate::claims::{self, Operation};
 use crate::cluster::{Cluster, UnfencedReason};
 use crate::command::Precondition;
 use crate::ledger::HostBookings;
@@ -81,7 +82,7 @@ pub(super) fn rename(
         let reason = "it is managed through the Kubernetes API, where names never change".into();
         return Err(Rejection::InvalidVmState { name: vm.meta.name.to_string(), action: "renamed".into(), reason });
     }
-    migration::check_not_migrating(cluster, uid)?;
+    claims::check(cluster.claims_on_vm(uid), Operation::Change)?;
     super::power::check_confirmed_down(&vm, "renamed")?;
     vm.meta.name = name.clone();
     vm.meta.generation = vm.meta.generation.next();
@@ -125,7 +126,7 @@ pub(super) fn set_spec(
     }
     let VmSpec { rules, run, grace, instance_type, cpus, memory, machine, mobility, .. } = vm.spec.clone();
     if (VmSpec { run, grace, mobility, ..spec.clone() }) != vm.spec || !has_nics {
-        migration::check_not_migrating(cluster, uid)?;
+        claims::check(cluster.claims_on_vm(uid), Operation::Change)?;
     }
     if let Some(assignment) = &vm.assignment {
         let may_change_cds = cluster.has_hardware_options() && spec.guest.differs_only_in_cds(&vm.spec.guest);
@@ -251,7 +252,7 @@ pub(super) fn delete(
         return Ok(Outcome::Vm(uid));
     }
     check_revision("VM", &vm.meta.name, vm.meta.revision, expect)?;
-    storage::check_no_job(cluster, VolumeUid(uid.0))?;
+    claims::check(cluster.claims_on_vm(uid), Operation::Deletion)?;
     migration::delete_kept_files(cluster, changes, uid, &[MigrationState::Aborting]);
     migration::end_for_vm(cluster, changes, uid, "the VM was deleted");
     storage::delete_former_boot_disks(cluster, changes, &vm);

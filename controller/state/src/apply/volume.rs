@@ -11,7 +11,8 @@ use berth_model::vm::{DetachingDevice, Vm};
 use berth_model::volume::{Disk, DiskBus, IoLimits, Volume, VolumeSpec};
 use berth_model::{Bytes, Epoch, HostUid, Meta, Name, Stamp, Timestamp, VmUid, VolumeUid};
 
-use super::{check_revision, hotplug, migration, storage, table_cache, vm};
+use super::{check_revision, hotplug, storage, table_cache, vm};
+use crate::claims::{self, Operation};
 use crate::cluster::Cluster;
 use crate::command::Precondition;
 use crate::outcome::{Change, Outcome, Rejection};
@@ -96,7 +97,7 @@ pub(super) fn update(
         ));
     }
     if let Some(holder) = current.holder {
-        migration::check_not_migrating(cluster, holder)?;
+        claims::check(cluster.claims_on_vm(holder), Operation::Change)?;
     }
     let more = spec.size.saturating_sub(current.spec.size);
     if cluster.has_storage_jobs() {
@@ -135,7 +136,7 @@ pub(super) fn delete(
     if let Some(holder) = current.holder {
         return Err(volume_in_use_error(cluster, &current, holder));
     }
-    storage::check_no_job(cluster, uid)?;
+    claims::check(cluster.claim_on_volume(uid), Operation::Deletion)?;
     if current.is_delete_protected() && cluster.has_storage_jobs() {
         let reason = "it is protected; 'berth volume unprotect' removes the protection";
         return Err(volume_rejection(&current, "deleted", reason.into()));
@@ -194,8 +195,7 @@ pub(super) fn attach(
             format!("VM {} has it; detach it first", vm.meta.name),
         ));
     }
-    storage::check_no_job(cluster, VolumeUid(uid.0))?;
-    migration::check_not_migrating(cluster, uid)?;
+    claims::check(cluster.claims_on_vm(uid), Operation::DiskChange)?;
     let disk = disk_from_volume(cluster, uid, &vm.meta.project, request)?;
     if bus == DiskBus::Sata {
         super::power::check_confirmed_down(&vm, "given a SATA disk")?;
@@ -239,8 +239,7 @@ pub(super) fn detach(
             cluster.volumes.get(&volume).map_or_else(|| volume.to_string(), |stored| stored.meta.name.to_string());
         return Err(Rejection::NotFound { kind: format!("disk of VM {}", vm.meta.name), name });
     };
-    storage::check_no_job(cluster, VolumeUid(uid.0))?;
-    migration::check_not_migrating(cluster, uid)?;
+    claims::check(cluster.claims_on_vm(uid), Operation::DiskChange)?;
     if vm.spec.disks[at].bus == DiskBus::Sata {
         super::power::check_confirmed_down(&vm, "changed to lose a SATA disk")?;
     }
@@ -261,7 +260,7 @@ fn disk_from_volume(cluster: &Cluster, vm: VmUid, project: &Name, request: DiskR
     if volume.meta.project != *project {
         return Err(Rejection::NotFound { kind: "volume".into(), name: volume.meta.name.to_string() });
     }
-    storage::check_no_job(cluster, request.volume)?;
+    claims::check(cluster.claim_on_volume(request.volume), Operation::DiskChange)?;
     match volume.holder {
         Some(holder) if holder != vm || volume.is_boot_disk() => Err(volume_in_use_error(cluster, &volume, holder)),
         Some(_) | None => Ok(Disk {

@@ -7,6 +7,7 @@ use berth_model::vm::{DomainState, RunStrategy, Vm};
 use berth_model::{Bytes, HostUid, Name, VolumeUid};
 
 use super::hardware::{HardwareMismatch, find_mismatch};
+use crate::claims::Operation;
 use crate::cluster::{Cluster, UnfencedReason};
 use crate::volumes::VolumeObstacle;
 
@@ -44,8 +45,8 @@ impl Cluster {
         if let Some(source) = self.host_of(vm).filter(|source| source.liveness != Liveness::Alive) {
             return Some(format!("its host {} sends no heartbeats", source.meta.name));
         }
-        if let Some(job) = self.job_of_volume(VolumeUid(vm.meta.uid)) {
-            return Some(format!("it waits for job {} ({})", job.meta.uid, job.description));
+        if let Some(claim) = self.claim_against(vm.uid(), Operation::Migration) {
+            return Some(claim.reason());
         }
         let is_confirmed = vm.observed.as_ref().is_some_and(|observed| observed.plug_count >= vm.plug_count);
         if !is_confirmed || !vm.detaching.is_empty() {

@@ -2,6 +2,7 @@
 
 mod backups;
 mod ceph;
+mod claims;
 mod drains;
 mod extensions;
 mod failover;

@@ -201,6 +201,12 @@ pub enum StorageCommand {
     CancelJob {
         job: Uid,
     },
+    /// The leader cancels a backup, because a stronger operation waits for it.
+    GiveWay {
+        job: Uid,
+        /// The name of that operation.
+        to: String,
+    },
     /// The leader has the result of a job from this host.
     FinishJob {
         job: Uid,
@@ -249,6 +255,7 @@ impl StorageCommand {
             Self::RestoreSnapshot { .. } => "RestoreSnapshot",
             Self::DeleteSnapshot { .. } => "DeleteSnapshot",
             Self::CancelJob { .. } => "CancelJob",
+            Self::GiveWay { .. } => "GiveWay",
             Self::FinishJob { .. } => "FinishJob",
             Self::NoteDamage { .. } => "NoteDamage",
             Self::AdoptDisks { .. } => "AdoptDisks",
@@ -289,6 +296,7 @@ impl StorageCommand {
             Self::Backup(command) => command.required_rights(cluster, actor)?,
             Self::NotePools { .. }
             | Self::NotePoolImages { .. }
+            | Self::GiveWay { .. }
             | Self::FinishJob { .. }
             | Self::NoteDamage { .. }
             | Self::AdoptDisks { .. } => {

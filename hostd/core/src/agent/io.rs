@@ -8,7 +8,7 @@ use berth_model::host::Inventory;
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::session::{ToController, ToHost, Trust};
 use berth_model::vm::SeenAddress;
-use berth_model::{BootId, Name, Uid, VmUid};
+use berth_model::{BootId, Millis, Name, Uid, VmUid};
 
 use crate::backend::{BackendError, ObservedDomain};
 use crate::clock::BootTime;
@@ -97,6 +97,10 @@ pub enum Input {
     Keeper(KeeperEvent),
     /// The machine is shutting down or rebooting. Answered by [`Output::VmsShutDown`].
     HostShutdown,
+    /// Like [`Self::HostShutdown`], after its VMs have had at most this time to migrate.
+    DrainAndShutDown(Millis),
+    /// The host can use a pool that it could not use before.
+    PoolReturned,
     /// The daemon is stopping: no more steps and no session. VMs keep running.
     Drain,
 }

@@ -300,6 +300,39 @@ fn host_shutdown_waits_for_no_guest_longer_than_its_grace_period() {
 }
 
 #[test]
+fn last_drain_ends_at_its_limit_or_when_nothing_migrates() {
+    for (limit, waits) in [(5000, 5000), (300_000, 15_000)] {
+        let mut world = settled_world(RunStrategy::Always);
+        let started = world.now_millis;
+        world.host_shuts_down = true;
+        world.send_input(Input::DrainAndShutDown(berth_model::Millis(limit)));
+        while !world.vms_shut_down {
+            world.run_round();
+            world.advance_time(100);
+        }
+        assert!((waits..waits + 3000).contains(&(world.now_millis - started)), "{}", world.now_millis - started);
+    }
+}
+
+#[test]
+fn returning_pool_ends_the_delay_after_failed_starts() {
+    let mut world = World::new();
+    world.run_until_idle();
+    world.update_entry(vm(1), |epoch, _| Some(always_entry(1, epoch)));
+    while start_failures(&world) < 5 {
+        let is_start_next = world.finish_all_but_starts();
+        world.finish_work(0, if is_start_next { WorkResult::Failed } else { WorkResult::Success });
+        world.keep_session();
+        world.advance_time(500);
+    }
+    world.run_round();
+    assert_eq!(world.start_count, 0);
+    world.send_input(Input::PoolReturned);
+    world.run_round();
+    assert_eq!(world.start_count, 1);
+}
+
+#[test]
 fn ack_with_wrong_number_is_ignored() {
     let mut world = World::new();
     world.update_entry(vm(1), |epoch, _| Some(always_entry(1, epoch)));

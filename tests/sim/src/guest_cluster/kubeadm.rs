@@ -12,14 +12,14 @@ use async_trait::async_trait;
 use berth_control::guest_cluster::{
     BackupOrder, BootFacts, EtcdMember, GuestAccess, GuestAction, GuestPort, NodeConsole, Survey, SurveyedNode,
 };
-use berth_model::guest_cluster::{EtcdBackup, GuestCluster, GuestNode};
+use berth_model::guest_cluster::{EtcdBackup, GuestCluster, GuestNode, NodeStage};
 use berth_model::vm::Vm;
 use berth_model::{Bytes, Timestamp, VmUid};
 use berth_rng::Rng;
 
-pub(super) const BROKEN_IMAGE: &str = "no-kubeadm";
+pub(crate) const BROKEN_IMAGE: &str = "no-kubeadm";
 /// Its scheduler never starts.
-pub(super) const IMAGE_WITHOUT_SCHEDULER: &str = "no-scheduler";
+pub(crate) const IMAGE_WITHOUT_SCHEDULER: &str = "no-scheduler";
 /// How long kubeadm waits for the static pods, in milliseconds.
 const KUBEADM_TIMEOUT: u64 = 240_000;
 const FOUNDER: &[u8] = b"#cloud-config\nruncmd: [init]\n";
@@ -29,7 +29,7 @@ const JOINER: &[u8] = b"#cloud-config\nruncmd: [join]\n";
 const REACTION_TIME: u64 = 15_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Progress {
+pub(crate) enum Progress {
     Booting,
     /// It waits for its token, or for ever.
     Discovering,
@@ -58,28 +58,28 @@ pub struct NodeScript {
 /// A disk with what has happened on it.
 #[derive(Debug)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent of each other")]
-pub(super) struct Machine {
-    pub(super) name: String,
-    pub(super) host: u32,
-    pub(super) image: String,
+pub(crate) struct Machine {
+    pub(crate) name: String,
+    pub(crate) host: u32,
+    pub(crate) image: String,
     address: Option<IpAddr>,
     is_control_plane: bool,
     is_founder: bool,
     /// Whether it founds its cluster from a backup, and the one that it has got.
     is_restorer: bool,
     backup: Option<Timestamp>,
-    pub(super) is_up: bool,
+    pub(crate) is_up: bool,
     /// Whether the leader reaches its host.
-    pub(super) is_reachable: bool,
+    pub(crate) is_reachable: bool,
     /// Whether the state says that its VM is deleted. The load balancer no longer leads to it.
-    pub(super) is_deleted: bool,
-    pub(super) has_been_down: bool,
+    pub(crate) is_deleted: bool,
+    pub(crate) has_been_down: bool,
     is_welcomed: bool,
     progress: Progress,
     next_step_at: u64,
     progress_at: u64,
     /// The position of its cluster, and its ID in etcd.
-    pub(super) cluster: Option<usize>,
+    pub(crate) cluster: Option<usize>,
     member: Option<u64>,
     /// Since when it is cordoned, and the number of its pods.
     cordoned_at: Option<u64>,
@@ -87,7 +87,7 @@ pub(super) struct Machine {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Member {
+pub(crate) struct Member {
     vm: VmUid,
     name: String,
     address: Option<IpAddr>,
@@ -95,43 +95,43 @@ pub(super) struct Member {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Kubernetes {
+pub(crate) struct Kubernetes {
     /// The position of the cluster that was founded without a backup.
     origin: usize,
-    pub(super) holders: BTreeSet<String>,
-    pub(super) members: BTreeMap<u64, Member>,
-    pub(super) nodes: BTreeMap<String, VmUid>,
-    pub(super) tokens: BTreeSet<String>,
-    pub(super) has_addons: bool,
+    pub(crate) holders: BTreeSet<String>,
+    pub(crate) members: BTreeMap<u64, Member>,
+    pub(crate) nodes: BTreeMap<String, VmUid>,
+    pub(crate) tokens: BTreeSet<String>,
+    pub(crate) has_addons: bool,
 }
 
 #[derive(Debug)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent of each other")]
-pub(super) struct Model {
-    pub(super) now: u64,
-    pub(super) rng: Rng,
-    pub(super) machines: BTreeMap<VmUid, Machine>,
-    pub(super) clusters: Vec<Kubernetes>,
-    pub(super) backups: BTreeMap<Timestamp, Kubernetes>,
-    pub(super) is_pool_full: bool,
-    pub(super) addon_token: String,
-    pub(super) last_fault_at: Option<u64>,
-    pub(super) do_calls_fail: bool,
-    pub(super) do_pods_stay: bool,
+pub(crate) struct Model {
+    pub(crate) now: u64,
+    pub(crate) rng: Rng,
+    pub(crate) machines: BTreeMap<VmUid, Machine>,
+    pub(crate) clusters: Vec<Kubernetes>,
+    pub(crate) backups: BTreeMap<Timestamp, Kubernetes>,
+    pub(crate) is_pool_full: bool,
+    pub(crate) addon_token: String,
+    pub(crate) last_fault_at: Option<u64>,
+    pub(crate) do_calls_fail: bool,
+    pub(crate) do_pods_stay: bool,
     /// All members of etcd work, but report an error.
-    pub(super) has_alarm: bool,
+    pub(crate) has_alarm: bool,
     /// No node can join, and no worker reaches the API server.
-    pub(super) is_balancer_down: bool,
-    pub(super) script: NodeScript,
-    pub(super) violations: Vec<String>,
+    pub(crate) is_balancer_down: bool,
+    pub(crate) script: NodeScript,
+    pub(crate) violations: Vec<String>,
     next_member: u64,
 }
 
 #[derive(Debug)]
-pub(super) struct Port(Mutex<Model>);
+pub(crate) struct Port(Mutex<Model>);
 
 impl Port {
-    pub(super) fn new(rng: Rng) -> Self {
+    pub(crate) fn new(rng: Rng) -> Self {
         Self(Mutex::new(Model {
             now: 0,
             rng,
@@ -151,22 +151,22 @@ impl Port {
         }))
     }
 
-    pub(super) fn model(&self) -> MutexGuard<'_, Model> {
+    pub(crate) fn model(&self) -> MutexGuard<'_, Model> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Model {
     /// Boots a VM from a new disk.
-    pub(super) fn boot(&mut self, vm: &Vm, host: u32) {
+    pub(crate) fn boot(&mut self, vm: &Vm, host: u32, user_data: &[u8]) {
         let machine = Machine {
             name: vm.meta.name.to_string(),
             host,
             image: vm.spec.image.name.to_string(),
             address: vm.nics.first().map(|nic| nic.address.v4.into()),
             is_control_plane: vm.meta.labels.get("cluster.x-k8s.io/role").is_some_and(|role| role == "control-plane"),
-            is_founder: vm.spec.user_data.as_ref().is_some_and(|sealed| sealed.ciphertext == FOUNDER),
-            is_restorer: vm.spec.user_data.as_ref().is_some_and(|sealed| sealed.ciphertext == RESTORER),
+            is_founder: user_data == FOUNDER,
+            is_restorer: user_data == RESTORER,
             backup: None,
             is_up: true,
             is_reachable: true,
@@ -205,7 +205,7 @@ impl Model {
     }
 
     /// The clusters behind the load balancer.
-    pub(super) fn balanced(&self) -> BTreeSet<usize> {
+    pub(crate) fn balanced(&self) -> BTreeSet<usize> {
         self.machines
             .values()
             .filter(|machine| !machine.is_deleted)
@@ -213,11 +213,33 @@ impl Model {
             .collect()
     }
 
+    /// For a cluster that is called ready.
+    pub(crate) fn check_against(&self, cluster: &GuestCluster) -> Result<(), String> {
+        let balanced: Vec<_> = self.balanced().into_iter().collect();
+        let [position] = balanced[..] else {
+            return Err(format!("the load balancer leads to the clusters {balanced:?}"));
+        };
+        let guest = &self.clusters[position];
+        let nodes: Vec<_> = cluster.nodes.iter().filter(|node| node.stage < NodeStage::Deleting).collect();
+        let works = |vm| {
+            self.machines.get(vm).is_some_and(|own| {
+                own.is_up && own.cluster == Some(position) && own.image == cluster.spec.image.as_str()
+            })
+        };
+        let is_as_specified = nodes.len() == cluster.spec.node_count() as usize
+            && nodes.iter().all(|node| works(&node.vm) && guest.nodes.contains_key(node.name.as_str()))
+            && guest.nodes.len() == nodes.len()
+            && guest.members.len() == cluster.spec.control_plane.count as usize
+            && guest.holders.iter().eq(cluster.requests.holders.keys())
+            && guest.has_addons;
+        if is_as_specified { Ok(()) } else { Err(format!("it is called ready, but is {guest:?}")) }
+    }
+
     fn is_calm(&self) -> bool {
         self.last_fault_at.is_none_or(|at| self.now > at + REACTION_TIME)
     }
 
-    pub(super) fn advance(&mut self) {
+    pub(crate) fn advance(&mut self) {
         let due = self
             .machines
             .iter()
@@ -340,7 +362,7 @@ impl Model {
     }
 
     /// The leader has deleted the VM of a cluster that users rely on.
-    pub(super) fn check_deletion(&mut self, vm: VmUid, drain_timeout: u64) {
+    pub(crate) fn check_deletion(&mut self, vm: VmUid, drain_timeout: u64) {
         let Some(own) = self.machines.get(&vm) else { return };
         let member = own.cluster.zip(own.member).and_then(|(cluster, id)| self.clusters[cluster].members.get(&id));
         // A founder that has lost its disk has a cluster of its own.

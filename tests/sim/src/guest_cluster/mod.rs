@@ -4,7 +4,7 @@
 //! It is apart from the other histories, whose hosts run no Kubernetes: here a host only starts and removes VMs, so a run is
 //! short enough to put a fault at every step. A step is a change of the stored guest cluster.
 
-mod kubeadm;
+pub(crate) mod kubeadm;
 mod world;
 
 use berth_model::guest_cluster::{GuestClusterPhase, NodeStage};

@@ -16,7 +16,7 @@ use berth_control::leader::{Agenda, AnyDuty, Context, DutyId, Request, Services}
 use berth_control::ports::Readable;
 use berth_control::reconcile::{HeartbeatCheck, Reconciler, build_leader_batch};
 use berth_control::{Answer, Caller, Control, Error, Seal};
-use berth_model::guest_cluster::{GuestCluster, GuestClusterPhase, GuestClusterStatus, NodeStage};
+use berth_model::guest_cluster::{GuestCluster, GuestClusterPhase, GuestClusterStatus};
 use berth_model::host::{Host, Inventory, Liveness};
 use berth_model::network::{NetworkObjectSpec, ObservedRules};
 use berth_model::session::{Report, VmReport};
@@ -299,25 +299,8 @@ impl Simulation {
 
     /// Compares a cluster that is called ready with the model (invariant: Ready means verified).
     pub fn check_guest(&self) -> Result<(), String> {
-        let (cluster, model) = (self.guest_cluster()?, self.port.model());
-        let balanced: Vec<_> = model.balanced().into_iter().collect();
-        let [position] = balanced[..] else {
-            return Err(format!("the load balancer leads to the clusters {balanced:?}"));
-        };
-        let guest = &model.clusters[position];
-        let nodes: Vec<_> = cluster.nodes.iter().filter(|node| node.stage < NodeStage::Deleting).collect();
-        let works = |vm| {
-            model.machines.get(vm).is_some_and(|own| {
-                own.is_up && own.cluster == Some(position) && own.image == cluster.spec.image.as_str()
-            })
-        };
-        let is_as_specified = nodes.len() == cluster.spec.node_count() as usize
-            && nodes.iter().all(|node| works(&node.vm) && guest.nodes.contains_key(node.name.as_str()))
-            && guest.nodes.len() == nodes.len()
-            && guest.members.len() == cluster.spec.control_plane.count as usize
-            && guest.holders.iter().eq(cluster.requests.holders.keys())
-            && guest.has_addons;
-        if is_as_specified { Ok(()) } else { Err(format!("it is called ready, but is {guest:?}: {:?}", self.status())) }
+        let difference = self.port.model().check_against(self.guest_cluster()?);
+        difference.map_err(|difference| format!("{difference}: {:?}", self.status()))
     }
 
     fn tick(&mut self) -> Result<(), String> {
@@ -506,7 +489,7 @@ impl Simulation {
                 if model.machines.contains_key(&vm.uid()) {
                     model.last_fault_at = Some(self.now);
                 }
-                model.boot(vm, number);
+                model.boot(vm, number, &vm.spec.user_data.as_ref()?.ciphertext);
                 vms.push((vm.uid(), VmReport::Seen(observed(epoch, DomainState::Running))));
             }
         }

@@ -37,6 +37,7 @@ pub(crate) struct Setup {
     pub(crate) has_aimed_faults: bool,
     /// The host whose loss is all that happens, and its time. Its VMs must have new hosts within the worst case.
     pub(crate) single_loss: Option<(usize, u64)>,
+    pub(crate) equipment: super::site::Equipment,
 }
 
 /// What keeps a host from the leader, with its relative frequency.
@@ -112,6 +113,7 @@ fn draw_setup(rng: &mut Rng, hosts: usize) -> Setup {
     let bmcs = [BmcKind::Honest, BmcKind::Honest, BmcKind::Slow, BmcKind::Silent, BmcKind::Deaf, BmcKind::Foreign];
     let has_bmcs = settings.mode == FailoverMode::Bmc || rng.chance(25);
     Setup {
+        equipment: super::site::Equipment::default(),
         settings,
         vms: (0..hosts + rng.index(2)).map(|_| rng.pick_weighted(&vms)).collect(),
         bmcs: (0..hosts).map(|_| has_bmcs.then(|| *rng.pick(&bmcs))).collect(),

@@ -33,6 +33,9 @@ pub(super) fn apply_with_bug(
     if bug == InjectedBug::WrongTimeBelieved {
         cluster.time.confirmed_at = cluster.last_entry_time.max(batch.proposed_at);
     }
+    if let Some(applied) = super::site::apply_with_bug(bug, cluster, batch) {
+        return applied;
+    }
     let time_before = cluster.last_entry_time;
     let (mut answers, mut changes) = apply::apply(cluster, batch);
     if bug == InjectedBug::TimeNeverSetBack {

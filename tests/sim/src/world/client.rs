@@ -28,7 +28,7 @@ use berth_state::{Batch, Body, Cluster, Command, CommandAnswer, Precondition};
 
 pub(crate) use self::mobility::start_drain;
 use self::raw::random_raw_command;
-pub(super) use self::storage::create_pool;
+pub(super) use self::storage::{StorageOperation, create_pool};
 use super::member::{self, Waiter};
 use super::specs::{self, IMAGE_NAME, MemberSealingKey};
 use super::{Event, MEMBER_COUNT, World};

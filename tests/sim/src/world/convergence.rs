@@ -48,6 +48,10 @@ impl World {
 
     /// The first reason why the cluster has not converged, or `None` if it has.
     pub(crate) fn unconverged_reason(&self) -> Option<String> {
+        self.unsettled_reason().or_else(|| self.find_open_work_of_site())
+    }
+
+    pub(super) fn unsettled_reason(&self) -> Option<String> {
         if self.clients.pending_requests > 0 {
             return Some(format!("{} requests have no answer", self.clients.pending_requests));
         }
@@ -269,7 +273,7 @@ impl World {
         }
         for host in state.hosts.values() {
             let is_draining = state.drain_of(host.uid()).is_some_and(|drain| drain.state == DrainState::Running);
-            if !is_draining && (host.spec.cordoned || !host.spec.taints.is_empty()) {
+            if !is_draining && !self.site_keeps_cordon(host) && (host.spec.cordoned || !host.spec.taints.is_empty()) {
                 let target = HostTarget { name: host.meta.name.to_string(), ..HostTarget::default() };
                 let remove_taints = host.spec.taints.iter().map(|taint| (taint.key.clone(), None)).collect();
                 let open = UpdateHost { cordoned: Some(false), remove_taints, ..UpdateHost::default() };

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak, mpsc};
 use std::time::Duration;
 
 use berth_control::leader::{DirectoryInbox, DirectoryLink, DirectoryMessage, NewStream};
-use berth_control::network::{Directories, HostReport, HostReports, NetworkDirectory};
+use berth_control::network::{AnnouncementReport, Directories, HostReport, HostReports, NetworkDirectory};
 use berth_model::network::{Directory, DirectoryChange, HostNic, NetworkObjectKind, NetworkObjectSpec};
 use berth_model::{Name, NetworkUid, VmUid};
 
@@ -122,7 +122,11 @@ impl World {
 
     fn directory_report(&self, host: usize) -> HostReport {
         let digests = self.hosts[host].directories.iter().map(|(uid, programmed)| (*uid, programmed.rules_digest));
-        HostReport { rules_digests: digests.collect(), ..HostReport::default() }
+        let all =
+            self.hosts[host].directories.values().flat_map(|programmed| &programmed.directory.rules.announcements);
+        let own = all.filter(|announcement| announcement.host == self.hosts[host].name);
+        let announcements = own.map(|announcement| (announcement.uid, AnnouncementReport::default())).collect();
+        HostReport { rules_digests: digests.collect(), announcements, ..HostReport::default() }
     }
 
     pub(super) fn receive_directory_report(

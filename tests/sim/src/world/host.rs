@@ -4,6 +4,7 @@ mod steps;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::history::Scope;
 use berth_host::agent::{Agent, Identity, Input, KeeperEvent, Output};
 use berth_host::backend::{BackendError, ObservedDomain};
 use berth_host::clock::{BootTime, Now};
@@ -13,7 +14,7 @@ use berth_host::session::{ConnectionId, Options};
 use berth_host::step::Step;
 use berth_model::condition::{Condition, ConditionStatus};
 use berth_model::failover::KeeperStatus;
-use berth_model::image::ImageOnHost;
+use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::session::ToHost;
 use berth_model::testing::{IMAGE_SIZE, MachineShape as Shape, digest};
 use berth_model::{BootId, HostUid, Name, NetworkUid, Uid, VmUid};
@@ -66,6 +67,11 @@ const MAX_CONCURRENT_STEPS: usize = 4;
 /// Size of the ledger file, in bytes, above which it is compacted.
 const COMPACTION_THRESHOLD: usize = 64 << 10;
 
+pub(super) fn address_of(number: usize) -> std::net::IpAddr {
+    let [high, low] = [number / 250, number % 250 + 1].map(|part| u8::try_from(part).expect("it is at most 250"));
+    [10, 1, high, low].into()
+}
+
 /// A write in progress.
 #[derive(Debug)]
 struct LedgerWrite {
@@ -115,6 +121,8 @@ pub(crate) struct Host {
     pub(super) guests: BTreeSet<VmUid>,
     pub(super) migrations: HostMigrations,
     pub(super) tasks: BTreeMap<Uid, SimTask>,
+    /// Those beside the one that every host has.
+    pub(super) rare_images: BTreeSet<Sha256Digest>,
     pub(super) directories: BTreeMap<NetworkUid, Programmed>,
     pub(super) keeper: KeeperProcess,
     pub(super) trouble: HostTrouble,
@@ -146,7 +154,7 @@ impl World {
         self.hosts.push(Host {
             name,
             uid,
-            address: format!("10.1.{}.{}:7443", number / 250, number % 250 + 1),
+            address: format!("{}:7443", address_of(number)),
             machine: SimMachine::new(specs::inventory(shape, self.settings.scope)),
             hardware: shape,
             is_on: true,
@@ -166,6 +174,7 @@ impl World {
             guests: BTreeSet::new(),
             migrations: HostMigrations::default(),
             tasks: BTreeMap::new(),
+            rare_images: BTreeSet::new(),
             directories: BTreeMap::new(),
             keeper: KeeperProcess::default(),
             trouble: HostTrouble::default(),
@@ -299,6 +308,11 @@ impl World {
 
     /// Cuts the power of a host.
     pub(super) fn lose_power(&mut self, number: usize) {
+        // At a site, updates, shutdowns and faults do not know of each other.
+        if self.settings.scope == Scope::Site && !self.hosts[number].is_on {
+            return;
+        }
+        self.site.leaving_hosts.remove(&number);
         self.drop_host_connections(number);
         self.kill_daemon(number);
         self.end_boot_of_keeper(number);
@@ -319,6 +333,9 @@ impl World {
 
     /// Restores the power of a host.
     pub(super) fn power_up(&mut self, number: usize) {
+        if self.settings.scope == Scope::Site && self.hosts[number].is_on {
+            return;
+        }
         let now = self.now;
         let host = &mut self.hosts[number];
         host.is_on = true;
@@ -346,7 +363,14 @@ impl World {
         }
     }
 
-    fn feed_agent(&mut self, number: usize, input: Input) {
+    pub(super) fn give_image(&mut self, number: usize, image: Sha256Digest) {
+        if image != digest(1) && self.hosts[number].rare_images.insert(image) {
+            self.checker.count_event(EventGroup::Storage, "image arrived");
+            self.schedule_on_host(number, 0, HostEvent::ImagesVerified);
+        }
+    }
+
+    pub(super) fn feed_agent(&mut self, number: usize, input: Input) {
         // These draw no number, so that they leave the kept seeds as they are.
         let is_for_keeper = matches!(input, Input::Keeper(_) | Input::Received(_, ToHost::Keeper(_)));
         let (now, entropy) = (self.clocks(number), if is_for_keeper { self.now } else { self.rng.next_u64() });
@@ -409,7 +433,8 @@ impl World {
             Output::AnswerPromise { migration, is_given } => self.answer_promise(number, migration, is_given),
             Output::OrderKeeper { number: order_number, order } => self.order_keeper(number, order_number, order),
             Output::RenewLease(at) => self.renew_lease(number, at),
-            Output::SaveControllers { .. } | Output::SetTrust(_) | Output::VmsShutDown | Output::Log(_) => {}
+            Output::VmsShutDown => self.end_shutdown(number),
+            Output::SaveControllers { .. } | Output::SetTrust(_) | Output::Log(_) => {}
         }
     }
 
@@ -452,8 +477,10 @@ impl World {
             HostEvent::TapsSynced => host.machine.sync_taps(),
             HostEvent::DomainEvent => self.feed_agent(number, Input::DomainEvent),
             HostEvent::ImagesVerified => {
-                let image = (digest(1), ImageOnHost::Verified { virtual_size: IMAGE_SIZE });
-                self.feed_agent(number, Input::Images([image].into()));
+                let images = host.rare_images.iter().copied().chain([digest(1)]);
+                let verified =
+                    images.map(|image| (image, ImageOnHost::Verified { virtual_size: IMAGE_SIZE })).collect();
+                self.feed_agent(number, Input::Images(verified));
             }
         }
     }

@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use std::{fmt, task};
 
 use berth_control::clock::ClockState;
-use berth_control::leader::{self, Agenda, Context, DutyId, Proposed, Reply, Request, Services};
+use berth_control::guest_cluster::GuestClusters;
+use berth_control::leader::{self, Agenda, AnyDuty, Context, DutyId, Proposed, Reply, Request, Services};
 use berth_control::ports::Readable;
 use berth_control::{ConsensusError, Seal, reconcile};
 use berth_model::host::Host;
@@ -122,6 +123,9 @@ impl World {
         let mut duties = leader::duties(self.cluster_id, Vec::new(), link, Millis(self.now));
         if let Some(systems) = &self.systems {
             duties.extend(leader::update_duties(systems.clone()));
+        }
+        if let Some(port) = self.site.kubeadm.clone() {
+            duties.push(AnyDuty::new(GuestClusters::new(port)));
         }
         member.leader_term = Some(LeaderTerm {
             id,

@@ -19,6 +19,7 @@ mod log;
 mod member;
 mod migration;
 mod network;
+mod site;
 pub(crate) mod specs;
 mod storage;
 pub(crate) mod updates;
@@ -37,6 +38,7 @@ use crate::bugs::InjectedBug;
 use crate::checker::Checker;
 use crate::history::Scope;
 use crate::plan::Fault;
+use crate::plan::site::Equipment;
 
 pub(crate) use client::{Clients, Operation, start_drain};
 pub(crate) use convergence::ProgressMark;
@@ -103,6 +105,8 @@ pub(crate) enum Event {
     SubmitStorageOperation,
     /// A client creates a request about migrations or drains.
     SubmitMobilityOperation,
+    /// The operator of a site does something.
+    SubmitSiteOperation,
     /// Clients create the image and all their VMs.
     CreateFirstVms,
     /// A controller sends its hosts the changes of their desired sets.
@@ -202,7 +206,11 @@ impl Settings {
     }
 
     pub(crate) fn has_directories(&self) -> bool {
-        self.has_guest_activity() && self.scope != Scope::Failover
+        self.has_guest_activity() && (!self.scope.has_keepers() || self.equipment().has_balancer)
+    }
+
+    pub(crate) fn equipment(&self) -> Equipment {
+        self.failover.as_ref().map(|setup| setup.equipment).unwrap_or_default()
     }
 }
 
@@ -249,6 +257,7 @@ pub(crate) struct World {
     host_by_uid: BTreeMap<HostUid, usize>,
     storage: storage::Storage,
     failover: failover::Failover,
+    site: site::Site,
     /// Without them, leaders have no duties for updates.
     systems: Option<Arc<updates::Systems>>,
 }
@@ -284,6 +293,7 @@ impl World {
             host_by_uid: BTreeMap::new(),
             storage: storage::Storage::default(),
             failover: failover::Failover::default(),
+            site: site::Site::default(),
             systems: None,
             settings,
         };
@@ -357,6 +367,7 @@ impl World {
             Event::Activity => self.simulate_activity(),
             Event::SubmitStorageOperation => self.submit_storage_operation(),
             Event::SubmitMobilityOperation => self.submit_mobility_operation(),
+            Event::SubmitSiteOperation => self.submit_site_operation(),
             Event::CreateFirstVms => self.create_first_vms(),
             Event::NotifySessions(member) => self.notify_sessions(member),
             Event::Host { host, daemon_start, event: host_event } => {
@@ -393,7 +404,7 @@ impl World {
 
     /// Whether calls and tasks fail without a fault. That would make the time of a failover a matter of luck.
     fn has_random_failures(&self) -> bool {
-        !self.are_faults_over && self.settings.scope != Scope::Failover
+        !self.are_faults_over && !self.settings.scope.has_keepers()
     }
 
     pub(crate) fn random_between(&mut self, range: &Range<u64>) -> u64 {

@@ -78,7 +78,11 @@ impl UpdatePort for Systems {
     async fn survey(&self, hosts: Vec<Arc<Host>>) -> Survey {
         let site = self.site();
         let controller = |(number, is_up): (usize, bool)| SurveyedController {
-            member: Voter { name: format!("c{}", number + 1), ips: Vec::new(), is_reachable: is_up },
+            member: Voter {
+                name: format!("c{}", number + 1),
+                ips: vec![super::host::address_of(number)],
+                is_reachable: is_up,
+            },
             has_vote: true,
             is_leader: site.leader == Some(number),
             // Its orders arrive through the host, so the controller knows nothing of them.

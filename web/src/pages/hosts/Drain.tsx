@@ -34,10 +34,13 @@ function Way({ evacuation, otherwise }: { evacuation: Evacuation; otherwise: [To
 
 const keyOf = (vm: { project: string; name: string }) => `${vm.project}/${vm.name}`;
 
+/** Only a VM that is stopped already moves in no time. */
+const isStopped = (vm: PlannedEvacuation) => vm.evacuation === Evacuation.COLD_MOVE && vm.durationMs === 0n;
+
 function Plan({ plan: { vms, durationMs, warnings, endangersMajority } }: { plan: DrainPlan }) {
   const stuck = vms.filter((vm) => vm.evacuation === Evacuation.UNSPECIFIED).length;
   const stopped = vms.filter(
-    (vm) => vm.evacuation === Evacuation.STOP || vm.evacuation === Evacuation.COLD_MOVE,
+    (vm) => vm.evacuation === Evacuation.STOP || (vm.evacuation === Evacuation.COLD_MOVE && !isStopped(vm)),
   ).length;
   return (
     <>
@@ -46,7 +49,7 @@ function Plan({ plan: { vms, durationMs, warnings, endangersMajority } }: { plan
         {vms.length === 0
           ? "No VM runs on it."
           : vms.length > stuck &&
-            `${plural(vms.length - stuck, "running VM leaves", "running VMs leave")} in about ${duration(durationMs)}.`}
+            `${plural(vms.length - stuck, "VM leaves", "VMs leave")} in about ${duration(durationMs)}.`}
       </p>
       {warnings.map((warning) => (
         <Notice key={warning} tone={endangersMajority ? "bad" : "warn"}>
@@ -74,7 +77,12 @@ function Plan({ plan: { vms, durationMs, warnings, endangersMajority } }: { plan
                 key: "way",
                 header: "How",
                 width: 160,
-                cell: (vm) => <Way evacuation={vm.evacuation} otherwise={["bad", "Cannot leave"]} />,
+                cell: (vm) =>
+                  isStopped(vm) ? (
+                    <Badge tone="good">Move</Badge>
+                  ) : (
+                    <Way evacuation={vm.evacuation} otherwise={["bad", "Cannot leave"]} />
+                  ),
                 sort: (vm) => vm.evacuation,
               },
               textColumn("Where to, or why not", (vm) => [vm.target, sentence(vm.reason)].filter(Boolean).join(" · "), {
@@ -139,9 +147,36 @@ export function DrainProgress({ drain }: { drain: Drain }) {
   const ended = <Time ms={drain.stateSinceMs} />;
   if (state === DrainState.DONE)
     return (
-      <Notice tone="good" title="Drained">
-        {plural(evacuated, "VM")} left or stopped, the last {ended}. Uncordon the host when it should take VMs again.
-      </Notice>
+      <Stack>
+        <Notice tone="good" title="Drained">
+          {plural(evacuated, "VM")} left or stopped, the last {ended}.{" "}
+          {drain.owners.length === 0 || drain.owners.includes("Operator")
+            ? "Uncordon the host when it should take VMs again."
+            : `It takes VMs again after the ${drain.owners.join(" and the ").toLowerCase()}.`}
+        </Notice>
+        {drain.waitsFor && (
+          <Notice tone="warn" title="A job has begun since">
+            {sentence(drain.waitsFor)}
+          </Notice>
+        )}
+        {drain.staying.length > 0 && (
+          <Card flush>
+            <Table<DrainedVm>
+              label="Stopped VMs that stay"
+              rows={drain.staying}
+              rowKey={keyOf}
+              columns={[
+                {
+                  key: "vm",
+                  header: "Stopped VM",
+                  cell: (vm) => <VmLink qualified project={vm.project} name={vm.name} />,
+                },
+                textColumn("Stays because", (vm) => sentence(vm.waitsFor), { grow: 3 }),
+              ]}
+            />
+          </Card>
+        )}
+      </Stack>
     );
   if (state === DrainState.CANCELLED)
     return (

@@ -19,6 +19,7 @@ pub(super) use report::{apply_reports, is_switched};
 pub(super) use settings::{next_cluster_mobility, set_vm_mobility};
 
 use super::vm::find_undeleted_vm;
+use crate::claims;
 use crate::mobility::{MigrationCommand, involves};
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
 
@@ -77,9 +78,7 @@ pub(super) fn request(
     if cluster.mobility.migrations.contains_key(&uid) {
         return Err(Rejection::NameTaken { kind: "migration".into(), name: uid.to_string() });
     }
-    if let Some(active) = cluster.active_migration(vm.uid()) {
-        return Err(migrating_error(active));
-    }
+    claims::check(cluster.claims_on_vm(vm.uid()), cluster.operation_of_request(cause))?;
     if let Some(obstacle) = cluster.migration_obstacle(&vm) {
         return Err(refused(&vm, obstacle));
     }
@@ -91,6 +90,8 @@ pub(super) fn request(
             return Err(refused(&vm, format!("it already runs on host {}", host.meta.name)));
         }
     }
+    // The table has let it take over.
+    abort_for_vm(cluster, changes, vm.uid(), "another migration was requested");
     let at = cluster.last_entry_time;
     let name = uid.as_str().parse().unwrap_or_else(|_| vm.meta.name.clone());
     let migration = Migration {
@@ -188,14 +189,6 @@ pub(super) fn delete_kept_files(
     }
 }
 
-/// Rejects a change of a VM, or of its volumes, while its hosts work on a migration.
-pub(super) fn check_not_migrating(cluster: &Cluster, vm: VmUid) -> Result<(), Rejection> {
-    match cluster.active_migration(vm).filter(|migration| migration.state != MigrationState::Queued) {
-        Some(migration) => Err(migrating_error(migration)),
-        None => Ok(()),
-    }
-}
-
 /// Decides the migrations of a host that runs none of the included VMs any more. These are evicted afterwards.
 pub(super) fn abandon_host(
     cluster: &mut Cluster,
@@ -246,8 +239,4 @@ fn active(cluster: &Cluster, vm: VmUid) -> Option<Migration> {
 
 fn refused(vm: &Vm, reason: String) -> Rejection {
     Rejection::MigrationRefused { name: vm.meta.name.to_string(), reason }
-}
-
-fn migrating_error(migration: &Migration) -> Rejection {
-    Rejection::VmMigrating { name: migration.vm_name.to_string(), migration: migration.meta.uid }
 }

@@ -7,9 +7,9 @@ use berth_model::placement::Selector;
 use berth_model::vm::{Machine, Vm};
 use berth_model::{Meta, Name, Revision, VmUid};
 
-use super::check_not_migrating;
 use crate::apply::check_revision;
 use crate::apply::vm::find_undeleted_vm;
+use crate::claims::{self, Operation};
 use crate::storage::NewObject;
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
 
@@ -108,7 +108,7 @@ pub(in crate::apply) fn set_vm_mobility(
 ) -> Result<Outcome, Rejection> {
     let mut vm = Vm::clone(&*find_undeleted_vm(cluster, uid, expect)?);
     if vm.spec.machine != *machine {
-        check_not_migrating(cluster, uid)?;
+        claims::check(cluster.claims_on_vm(uid), Operation::Change)?;
     } else if vm.spec.mobility == mobility {
         return Ok(Outcome::Vm(uid));
     }

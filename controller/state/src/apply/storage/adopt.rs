@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use berth_model::vm::{DomainState, Vm};
 use berth_model::{HostUid, VmUid, VolumeUid};
 
-use super::{check_no_job, find_volume, job, not_found, pool, refused};
+use super::{find_volume, job, not_found, pool, refused};
+use crate::apply::hotplug;
 use crate::apply::vm::find_undeleted_vm;
-use crate::apply::{hotplug, migration};
+use crate::claims::{self, Operation};
 use crate::storage::PresentDisk;
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
 
@@ -24,8 +25,7 @@ pub(super) fn disks(
     }
     for holder in holders {
         let vm = find_undeleted_vm(cluster, holder, Precondition::default())?;
-        check_no_job(cluster, VolumeUid(holder.0))?;
-        migration::check_not_migrating(cluster, holder)?;
+        claims::check(cluster.claims_on_vm(holder), Operation::DiskChange)?;
         match new_host(cluster, &vm, disks) {
             Some(host) => job::leave_host(cluster, changes, holder, Some(host), false),
             None => detach_distant_volumes(cluster, changes, Vm::clone(&vm)),
@@ -42,7 +42,7 @@ fn switch_volume(
 ) -> Result<Option<VmUid>, Rejection> {
     let PresentDisk { volume, expect, pool, host, id, device, is_standalone, provenance } = disk.clone();
     let mut volume = find_volume(cluster, volume, expect)?;
-    check_no_job(cluster, volume.uid())?;
+    claims::check(cluster.claim_on_volume(volume.uid()), Operation::DiskChange)?;
     if pool::find(cluster, &pool)?.spec.kind.is_shared() == host.is_some() {
         return Err(refused(format!("disk {id} does not fit pool {pool}")));
     }

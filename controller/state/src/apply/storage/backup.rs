@@ -9,8 +9,9 @@ use berth_model::{Bytes, Meta, Name, Uid};
 
 use super::replace::{self, Scope};
 use super::{check_revision, copy, derive_uid, job, not_found, pool, recreate, refused, snapshot};
+use crate::claims::Operation;
 use crate::restore::{are_disks_withheld, is_withheld_state};
-use crate::storage::{BackupCommand, BackupRef};
+use crate::storage::{BackupCommand, BackupRef, SnapshotSource};
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
 
 /// The leader compares each with every VM.
@@ -48,6 +49,13 @@ pub(super) fn execute(
         }
         BackupCommand::Create { backup, source, pool, freeze, facts } => {
             find_pool(cluster, pool)?;
+            if let SnapshotSource::Vm(vm) = source
+                && facts.schedule.is_some()
+                && cluster.has_claims()
+                && let Some(claim) = cluster.claim_against(*vm, Operation::ScheduledBackup)
+            {
+                return Err(refused(claim.reason()));
+            }
             snapshot::create(cluster, changes, backup, *source, Some(pool), *freeze, facts.clone())
         }
         BackupCommand::Verify { job, backup } => verify(cluster, changes, *job, backup),

@@ -4,8 +4,9 @@ use berth_model::VolumeUid;
 use berth_model::vm::{Vm, VmSpec};
 use berth_model::volume::Volume;
 
-use super::{check_no_job, copy, find_volume};
+use super::{copy, find_volume};
 use crate::apply::vm::find_undeleted_vm;
+use crate::claims::{self, Operation};
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
 
 /// Checks what a new spec means for the boot disk. Changes nothing.
@@ -14,7 +15,7 @@ pub(in crate::apply) fn check_spec_change(cluster: &Cluster, vm: &Vm, spec: &VmS
         return Ok(());
     }
     let uid = VolumeUid(vm.meta.uid);
-    check_no_job(cluster, uid)?;
+    claims::check(cluster.claim_on_volume(uid), Operation::DiskChange)?;
     if cluster.volumes.contains_key(&uid) && (spec.image != vm.spec.image || spec.disk_size < vm.spec.disk_size) {
         return Err(Rejection::InvalidVmState {
             name: vm.meta.name.to_string(),

@@ -9,9 +9,9 @@ use berth_model::storage::{DiskCopy, DiskFile, Job, Pool, PoolKind};
 use berth_model::volume::Volume;
 use berth_model::{Bytes, HostUid, Name, VolumeUid};
 
-use super::{check_no_job, derive_uid, pool, refused};
-use crate::apply::migration::check_not_migrating;
+use super::{derive_uid, pool, refused};
 use crate::apply::vm::find_undeleted_vm;
+use crate::claims::{self, Operation};
 use crate::{Cluster, Precondition, Rejection};
 
 /// A copy that has no file yet.
@@ -48,15 +48,14 @@ pub(super) fn claim_in_any_project(
     volume: &Volume,
 ) -> Result<Option<DiskFile>, Rejection> {
     let label = cluster.volume_label(volume);
-    check_no_job(cluster, volume.uid())?;
+    claims::check(cluster.claim_on_volume(volume.uid()), Operation::Job)?;
     if let Some(host) = cluster.stale_writer_of(volume, None) {
         let host = &host.meta.name;
         return Err(refused(format!("a VM of an ended placement on host {host} may still write to volume {label}")));
     }
     if let Some(holder) = volume.holder {
         let vm = find_undeleted_vm(cluster, holder, Precondition::default())?;
-        check_no_job(cluster, VolumeUid(holder.0))?;
-        check_not_migrating(cluster, holder)?;
+        claims::check(cluster.claims_on_vm(holder), Operation::Job)?;
         if vm.detaching.iter().any(|device| device.key().volume() == Some(volume.uid())) {
             return Err(refused(format!("VM {} has not released volume {label} yet", vm.meta.name)));
         }
@@ -115,6 +114,7 @@ pub(super) fn plan(cluster: &Cluster, job: &mut Job, requests: Vec<CopyRequest>)
 fn find_working_host(cluster: &Cluster, uid: HostUid) -> Result<&Host, Rejection> {
     let host =
         cluster.hosts.get(&uid).ok_or_else(|| refused("the data is on a host that was removed from the cluster"))?;
+    claims::check(cluster.claims_on_host(host), Operation::Job)?;
     if cluster.runs_tasks(host) {
         Ok(host)
     } else if host.liveness == Liveness::Alive {
@@ -147,8 +147,9 @@ pub(super) fn choose_host(
     for host in cluster.running_jobs().filter_map(|job| job.host) {
         *job_counts.entry(host).or_default() += 1;
     }
-    let mut hosts: Vec<&Host> =
-        cluster.hosts.values().map(AsRef::as_ref).filter(|host| cluster.runs_tasks(host)).collect();
+    let is_free =
+        |host: &&Host| cluster.runs_tasks(host) && claims::check(cluster.claims_on_host(host), Operation::Job).is_ok();
+    let mut hosts: Vec<&Host> = cluster.hosts.values().map(AsRef::as_ref).filter(is_free).collect();
     // Hosts that have the pools come first, so that a refusal names a lack of space rather than a missing mount.
     let lacks_pool = |host: &Host| {
         needs.keys().filter_map(|name| cluster.pool(name)).any(|pool| cluster.pool_space(pool, host).is_err())
@@ -206,7 +207,7 @@ pub(in crate::apply) fn check_growth(cluster: &Cluster, volume: &Volume, size: B
     if more == Bytes(0) {
         return Ok(());
     }
-    check_no_job(cluster, volume.uid())?;
+    claims::check(cluster.claim_on_volume(volume.uid()), Operation::DiskChange)?;
     if let Some(class) = volume.storage.class.as_ref().filter(|class| cluster.storage.classes.contains_key(*class)) {
         pool::class_for(cluster, class, size)?;
     }

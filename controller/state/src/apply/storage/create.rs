@@ -8,8 +8,9 @@ use berth_model::volume::{Disk, IoLimits, Volume, VolumeSource, VolumeSpec};
 use berth_model::{Meta, Name, VmUid, VolumeUid};
 
 use super::copy::{self, CopyRequest};
-use super::{check_no_job, derive_uid, find_volume, job, not_found, pool, refused, snapshot};
+use super::{derive_uid, find_volume, job, not_found, pool, refused, snapshot};
 use crate::apply::vm::{self as vm_commands, NewVm};
+use crate::claims::{self, Operation};
 use crate::storage::{BootContent, BootDisk, NewObject, VolumeContent};
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
 
@@ -101,7 +102,7 @@ fn take_over(
     if volume.meta.project != boot_disk.meta.project {
         return Err(not_found("volume", name));
     }
-    check_no_job(cluster, uid)?;
+    claims::check(cluster.claim_on_volume(uid), Operation::Job)?;
     if volume.holder.is_some() || cluster.stale_writer_of(&volume, None).is_some() {
         return Err(refused(format!("volume {name} cannot become a boot disk: a VM may be using it")));
     }

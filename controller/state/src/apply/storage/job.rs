@@ -9,6 +9,7 @@ use berth_model::volume::Volume;
 use berth_model::{Bytes, HostUid, Meta, Name, Stamp, Uid, VmUid, VolumeUid};
 
 use super::{copy, derive_uid, not_found, refused};
+use crate::claims::Operation;
 use crate::{Change, Cluster, Outcome, Rejection};
 
 /// The leader asks about each running job every few seconds.
@@ -28,6 +29,7 @@ pub(super) fn new(cluster: &Cluster, uid: Uid, project: &Name, action: JobAction
         snapshot: None,
         copies: Vec::new(),
         is_cancelled: false,
+        gave_way_to: String::new(),
         end: None,
     }
 }
@@ -103,10 +105,15 @@ fn find(cluster: &Cluster, uid: Uid) -> Result<Job, Rejection> {
 }
 
 /// A job that copies ends only when its host has stopped, because only the host knows which file a guest uses.
-pub(super) fn cancel(cluster: &mut Cluster, changes: &mut Vec<Change>, uid: Uid) -> Result<Outcome, Rejection> {
+pub(super) fn cancel(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    uid: Uid,
+    gave_way_to: &str,
+) -> Result<Outcome, Rejection> {
     let job = find(cluster, uid)?;
     if job.is_running() && !job.is_cancelled {
-        let job = Job { is_cancelled: true, ..job };
+        let job = Job { is_cancelled: true, gave_way_to: gave_way_to.to_owned(), ..job };
         if job.copies.is_empty() {
             fail(cluster, changes, job, "it was cancelled".into());
         } else {
@@ -246,6 +253,11 @@ pub(super) fn end_placement(cluster: &mut Cluster, changes: &mut Vec<Change>, vm
 
 /// Ends a job, and removes everything that it was creating.
 fn fail(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job, message: String) {
+    let message = match (job.gave_way_to.as_str(), cluster.claim_of_job(&job).operation) {
+        ("", _) => message,
+        (other, Operation::ScheduledBackup) => format!("it gave way to a {other}; its schedule will repeat it"),
+        (other, _) => format!("it gave way to a {other}; repeat it when the VM runs"),
+    };
     match job.action {
         JobAction::Fill { new_vm } => {
             for volume in job.copies.iter().filter_map(|copy| copy.target_volume) {

@@ -89,21 +89,14 @@ fn dispatch(cluster: &mut Cluster, changes: &mut Vec<Change>, command: &StorageC
         StorageCommand::DeleteSnapshot { project, name, expect } => {
             snapshot::delete(cluster, changes, project, name, *expect)
         }
-        StorageCommand::CancelJob { job } => job::cancel(cluster, changes, *job),
+        StorageCommand::CancelJob { job } => job::cancel(cluster, changes, *job, ""),
+        StorageCommand::GiveWay { job, to } => job::cancel(cluster, changes, *job, to),
         StorageCommand::FinishJob { job, host, result } => job::finish(cluster, changes, *job, *host, result),
         StorageCommand::NoteDamage { project, name, file, damage, expect } => {
             snapshot::store_damage(cluster, changes, (project, name), *file, damage.as_ref(), *expect)
         }
         StorageCommand::AdoptDisks { disks } => adopt::disks(cluster, changes, disks),
         StorageCommand::Backup(command) => backup::execute(cluster, changes, command),
-    }
-}
-
-/// Rejects a change of a volume while a job works on it. With the UID of a VM: on any of its disks.
-pub(super) fn check_no_job(cluster: &Cluster, volume: VolumeUid) -> Result<(), Rejection> {
-    match cluster.job_of_volume(volume) {
-        Some(job) => Err(Rejection::JobRunning { job: job.meta.uid, description: job.description.clone() }),
-        None => Ok(()),
     }
 }
 

@@ -7,7 +7,7 @@ use berth_model::volume::Volume;
 use berth_model::{HostUid, Meta, VolumeUid};
 
 use super::copy::{self, CopyRequest};
-use super::{check_no_job, derive_uid, job, refused};
+use super::{derive_uid, job, refused};
 use crate::{Change, Cluster, Rejection};
 
 /// Has the name of the VM that had the disk.
@@ -70,6 +70,7 @@ fn replace_boot_disk(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm, 
     // Another name, because the VM may return to the host of the old file.
     new.storage.file = Some(derive_uid(vm.meta.uid, &format!("boot disk after {}", cluster.revision), 0));
     (new.storage.provenance, new.storage.is_standalone) = (None, false);
+    new.meta.created_at = cluster.last_entry_time;
     cluster.put_volume(changes, new);
 
     let Some(mut host) = old.host.and_then(|host| cluster.hosts.get(&host)).map(|host| Host::clone(host)) else {
@@ -115,7 +116,7 @@ pub(super) fn give_up_move(cluster: &mut Cluster, changes: &mut Vec<Change>, job
 /// One that is protected, or that a job reads, stays.
 pub(in crate::apply) fn delete_former_boot_disks(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm) {
     for former in cluster.former_boot_disks(vm) {
-        if former.is_delete_protected() || check_no_job(cluster, former.uid()).is_err() {
+        if former.is_delete_protected() || cluster.claim_on_volume(former.uid()).is_some() {
             continue;
         }
         cluster.remove_volume(changes, former.uid());

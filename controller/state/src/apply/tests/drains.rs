@@ -143,11 +143,21 @@ fn vm_that_its_owner_stops_too_stays_down() {
 }
 
 #[test]
-fn owner_can_start_vm_that_drain_has_stopped() {
+fn start_by_the_owner_does_not_undo_a_cold_move() {
     let (mut world, vm) = world_with_stopped_vm(RunStrategy::Always);
+    let mut before_claims = world.clone();
     world.apply_ok(Body::StartVm { vm, expect: ANY });
-    assert!(!stays_down(world.current_vm(vm)));
-    assert_eq!(world.apply_rejected(move_to_host_2(vm)), Rejection::PlanOutdated);
+    assert!(stays_down(world.current_vm(vm)));
+    world.apply_ok(move_to_host_2(vm));
+
+    before_claims.cluster.info.as_mut().unwrap().version = 3;
+    crate::apply::apply(&mut before_claims.cluster, &batch_of(Body::StartVm { vm, expect: ANY }));
+    assert!(!stays_down(before_claims.current_vm(vm)));
+}
+
+fn batch_of(body: Body) -> crate::Batch {
+    let command = crate::Command { request: None, actor: berth_model::testing::operator_actor(), body };
+    crate::Batch { proposed_at: berth_model::testing::NOW, commands: vec![command] }
 }
 
 #[test]

@@ -47,6 +47,8 @@ stored_struct! {
         remaining: Vec<DrainedVm>,
         evacuated: u32;
         #[tag(1410, since = 3)] waits_for: String,
+        #[tag(1624, since = 4)] given_up: Vec<(VmUid, String)>,
+        #[tag(1625, since = 4)] has_let_go: bool,
     }
     DisruptionBudget = model::mobility::DisruptionBudget { meta: Meta, vms: Selector, limit: BudgetLimit }
 }

@@ -18,6 +18,7 @@ use super::placement::{Taint, TaintEffect};
 use super::vm::{Accelerator, GuestSupport, Observed};
 
 stored_enum! {
+    CordonOwner = model::host::CordonOwner { Operator, Rollout, Shutdown }
     Liveness = model::host::Liveness { Alive, Suspect, Lost }
     VmReport = model::session::VmReport { Seen(observed: Observed), Gone(stamp: Stamp) }
 }
@@ -59,7 +60,8 @@ stored_struct! {
         rack: Option<Name>,
         groups: Vec<Name>,
         taints: Vec<Taint>,
-        overcommit: Overcommit,
+        overcommit: Overcommit;
+        #[tag(1626, since = 4)] cordoned_by: Vec<CordonOwner>,
     }
     HostPatch = crate::command::HostPatch {
         set_labels: BTreeMap<String, String>,

@@ -90,6 +90,7 @@ stored_enum! {
         #[since(3)] Backup(command: Box<BackupCommand>),
         #[since(3)] SetMonitors { name: Name, monitors: Vec<String>, expect: Precondition },
         #[since(4)] NotePoolImages { pool: Uid, images: Vec<(Sha256Digest, Option<ImageInPool>)> },
+        #[since(4)] GiveWay { job: Uid, to: String },
     }
 }
 
@@ -160,7 +161,8 @@ stored_struct! {
         snapshot: Option<Name>,
         copies: Vec<DiskCopy>,
         is_cancelled: bool,
-        end: Option<(Timestamp, JobResult)>,
+        end: Option<(Timestamp, JobResult)>;
+        #[tag(1623, since = 4)] gave_way_to: String,
     }
     NewObject = crate::storage::NewObject {
         uid: Uid, project: Name, name: Name, labels: BTreeMap<String, String>, annotations: BTreeMap<String, String>,

@@ -28,7 +28,7 @@ fn commands() -> Vec<Body> {
     ]
 }
 
-fn objects() -> [StoredObject; 2] {
+pub(super) fn objects() -> [StoredObject; 2] {
     let entry = DrainedVm {
         vm: vm_uid(2),
         evacuation: Some(Evacuation::ColdMove),
@@ -48,6 +48,8 @@ fn objects() -> [StoredObject; 2] {
         state_since: NOW,
         remaining: vec![entry],
         evacuated: 7,
+        given_up: Vec::new(),
+        has_let_go: false,
         waits_for: String::new(),
     };
     let (vms, limit) = ("app=web".parse().unwrap(), BudgetLimit::MinAvailable(VmShare::Count(2)));

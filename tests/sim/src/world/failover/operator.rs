@@ -13,7 +13,9 @@ use berth_state::{Batch, Body, Cluster, Command, Precondition};
 
 use super::FailoverEvent;
 use super::bmc::{SECRET_NAME, bmc_of};
+use crate::history::Scope;
 use crate::plan::failover::{BmcKind, SETUP_END, SHARED_POOLS};
+use crate::plan::site::{TIED_LABEL, TIED_VMS};
 use crate::world::client::{admit_operation, create_pool};
 use crate::world::member::Waiter;
 use crate::world::specs::{IMAGE_NAME, MemberSealingKey};
@@ -71,8 +73,17 @@ impl World {
         };
         if bodies.is_empty() && state.hosts.keys().all(can_take_vms) {
             for (number, (protection, pool)) in setup.vms.into_iter().enumerate() {
-                bodies
-                    .extend(admit::create_vm(state, &vm_request(number, protection, pool), rng.next_u128(), &key).ok());
+                let mut request = vm_request(number, protection, pool);
+                if self.settings.scope == Scope::Site && number < TIED_VMS {
+                    request.labels.insert(TIED_LABEL.into(), "yes".into());
+                    let (strength, vms) = (RuleStrength::Required, Selector::from_labels(&request.labels));
+                    request.rules.affinity =
+                        vec![VmAffinity { anti: false, strength, topology_key: TopologyKey::Host, vms }];
+                }
+                if self.settings.equipment().has_balancer {
+                    request.nics = None;
+                }
+                bodies.extend(admit::create_vm(state, &request, rng.next_u128(), &key).ok());
             }
         }
         bodies

@@ -144,6 +144,7 @@ impl World {
                     self.check_vm_start(number, spec, task.lease_sent_at);
                     self.check_nic_addresses(vm, &spec.devices);
                 }
+                (Step::Shutdown(_) | Step::ForceOff(_), _) if self.site.leaving_hosts.contains(&number) => {}
                 // The domain of a guest whose kernel panicked may always be forced off.
                 (Step::ForceOff(_), _)
                     if machine.domains().get(&vm).is_some_and(|domain| domain.state == DomainState::Panicked) => {}

@@ -24,7 +24,10 @@ impl World {
 
     pub(super) fn aim_fault_at_migration(&mut self, source: usize, target: usize, vm: VmUid) {
         let (end, mut percent) = (self.settings.aimed_faults_end_at, FAULT_PERCENT);
-        while self.now + 2000 < end && self.side_rng.chance(percent) {
+        while self.now + 2000 < end
+            && self.settings.scope != crate::history::Scope::Site
+            && self.side_rng.chance(percent)
+        {
             let rng = &mut self.side_rng;
             let kind = rng.pick_weighted(&FaultKind::AIMED);
             let delay = if rng.chance(50) { 0 } else { rng.within(0..200) };

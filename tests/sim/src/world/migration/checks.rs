@@ -99,7 +99,7 @@ impl World {
         }
         for drain in state.drains.values().filter(|drain| drain.state == DrainState::Running) {
             let is_silent = |vm: &DrainedVm| vm.waits_for.is_empty() && state.active_migration(vm.vm).is_none();
-            if drain.remaining.is_empty() || drain.remaining.iter().any(is_silent) {
+            if drain.remaining.is_empty() && drain.waits_for.is_empty() || drain.remaining.iter().any(is_silent) {
                 let details = format_args!("the drain of {} runs with {:?}", drain.meta.name, drain.remaining);
                 self.checker.record_violation(NAMES_ITS_REASON, details);
             }

@@ -44,7 +44,9 @@ impl World {
             began_at: self.now,
             is_connected: false,
             remaining: memory.0 * 1000 / LINK_RATE.0 + self.side_rng.within(1..1500),
-            is_guest_busy: self.side_rng.chance(if self.settings.is_thorough { 8 } else { 1 }),
+            // No dry run can know of a busy guest.
+            is_guest_busy: self.side_rng.chance(if self.settings.is_thorough { 8 } else { 1 })
+                && !self.site.is_on_trial(),
             figures: MigrationFigures { memory_total: memory, transfer_rate: LINK_RATE, ..MigrationFigures::default() },
         };
         self.hosts[source].migrations.transfers.insert(vm, transfer);

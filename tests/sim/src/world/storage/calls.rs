@@ -68,8 +68,9 @@ impl World {
             HostCall::BackupPool(call, reply) if matches!(call.action, BackupAction::Describe(_)) => {
                 self.answer_call(number, requester, reply, BackupAnswer::default());
             }
-            call @ HostCall::Ceph(..) => {
-                self.fail_call(1, requester, call, CallError::Unsupported("simulated hosts have no Ceph".into()));
+            HostCall::Ceph(order, reply) => {
+                let report = self.run_ceph_order(number, &order);
+                self.answer_call(number, requester, reply, report);
             }
             call @ HostCall::BackupPool(..) => {
                 self.fail_call(1, requester, call, CallError::Unsupported("simulated pools list no backups".into()));

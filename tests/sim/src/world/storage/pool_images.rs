@@ -27,7 +27,7 @@ impl World {
                 let claim = self.storage.pool_images.entry((pool.clone(), *digest)).or_insert(*revision);
                 *claim = (*claim).max(*revision);
             }
-            PoolImageWork::Fetch(digest) if self.has_pool_image(pool, *digest) => {}
+            PoolImageWork::Fetch(digest) if self.has_pool_image(pool, *digest) => self.give_image(host, *digest),
             PoolImageWork::Fetch(_) => return JobResult::Failed { message: "the pool has no copy".into() },
             PoolImageWork::RemoveOthers { keep, revision } => {
                 let (files, before) = (&self.storage.files, self.storage.pool_images.len());

@@ -3,6 +3,7 @@
 //! Results are only in the daemon's memory. After a crash, a task starts from the files: it has succeeded if all its targets
 //! have their records, and writes them again otherwise. The real agent decides when a task gets the disks of a VM.
 
+use crate::history::Scope;
 use berth_control::leader::Reply;
 use berth_control::ports::CallError;
 use berth_host::agent::Agent;
@@ -25,6 +26,9 @@ use crate::world::{Event, World};
 const ANSWER_TIMEOUT: u64 = 2000;
 /// Pause before a task that lacks something tries again, in milliseconds.
 const RETRY_DELAY: u64 = 300;
+
+/// Duration of a backup at a site, in milliseconds. Many take longer than anything may wait for them.
+const LONG_BACKUP: std::ops::Range<u64> = 2000..70_000;
 
 type TaskReply = Reply<Result<TaskStatus, CallError>>;
 
@@ -83,12 +87,16 @@ impl World {
             self.schedule_on_host(host, 0, HostEvent::TaskContinues(id));
             return self.schedule_on_host(host, ANSWER_TIMEOUT, HostEvent::TaskAnswerDue(id));
         };
+        let stops_copy = task.is_cancelled && !entry.task.is_cancelled && self.settings.scope == Scope::Site;
         entry.task = Task { is_cancelled: entry.task.is_cancelled || task.is_cancelled, ..task };
         if let Some(result) = entry.result.clone() {
             self.checker.count_event(EventGroup::Storage, "result repeated");
             return self.answer_task(host, requester, reply, TaskStatus::Ended(result));
         }
         entry.calls.push((requester, reply));
+        if stops_copy {
+            self.schedule_on_host(host, RETRY_DELAY, HostEvent::TaskContinues(id));
+        }
         self.schedule_on_host(host, ANSWER_TIMEOUT, HostEvent::TaskAnswerDue(id));
     }
 
@@ -126,7 +134,7 @@ impl World {
     }
 
     pub(in crate::world) fn continue_task(&mut self, host: usize, id: Uid) {
-        let Some(entry) = self.hosts[host].tasks.get_mut(&id) else { return };
+        let Some(entry) = self.hosts[host].tasks.get_mut(&id).filter(|entry| entry.result.is_none()) else { return };
         let (task, running) = (entry.task.clone(), std::mem::take(&mut entry.copies));
         let attempt = match &task.work {
             Work::Copy { vm, mode, copies } if running.is_empty() => self.start_copies(host, &task, *vm, *mode, copies),
@@ -134,13 +142,17 @@ impl World {
             Work::Delete(location) => self.delete_file(host, &FileKey::of(location, host)),
             Work::PoolImages { pool, work } => Attempt::Ended(self.work_on_pool_images(host, &pool.name, work)),
             Work::SaveFirmware { .. } if self.is_unlucky(host) => failed("libvirt does not answer"),
-            // Every host has the one image that VMs use, and reports it a moment after its start.
-            Work::SaveFirmware { .. } | Work::FetchImage { .. } | Work::RemoveImages(_) => {
-                Attempt::Ended(JobResult::Done)
+            Work::FetchImage { digest, from } => {
+                let is_served = |source: &crate::world::host::Host| source.name == from.name && source.agent.is_some();
+                if self.settings.scope == Scope::Site && !self.hosts.iter().any(is_served) {
+                    failed("the host with the image does not answer")
+                } else {
+                    self.give_image(host, *digest);
+                    Attempt::Ended(JobResult::Done)
+                }
             }
-            Work::Import { .. } | Work::Export(_) | Work::Verify { .. } => {
-                failed("there is no server and no client for an image")
-            }
+            Work::SaveFirmware { .. } | Work::RemoveImages(_) | Work::Verify { .. } => Attempt::Ended(JobResult::Done),
+            Work::Import { .. } | Work::Export(_) => failed("there is no server and no client for an image"),
         };
         match attempt {
             Attempt::Continues(pause) => self.schedule_on_host(host, pause, HostEvent::TaskContinues(id)),
@@ -216,6 +228,10 @@ impl World {
                 .insert(target.clone(), File { owner: copy.owner, image: copy.target.file.image, ..File::default() });
         }
         self.hosts[host].tasks.get_mut(&task.id).expect("it is running").copies = running;
+        let is_backup = copies.iter().any(|copy| copy.target.file.series.is_some());
+        if is_backup && self.settings.scope == Scope::Site && !self.are_faults_over {
+            return Attempt::Continues(self.side_rng.within(LONG_BACKUP));
+        }
         let slowdown = if self.hosts[host].slow_disk_faults > 0 { 4 } else { 1 };
         Attempt::Continues(slowdown * self.side_rng.within(20..3000))
     }

@@ -46,6 +46,7 @@ pub(crate) fn cluster_with_all_objects() -> Cluster {
     let mut host = testing::host(1, reported.inventory.unwrap());
     host.spec = HostSpec {
         cordoned: true,
+        cordoned_by: std::collections::BTreeSet::new(),
         zone: Some(name("a")),
         rack: Some(name("r1")),
         groups: [name("fast")].into(),

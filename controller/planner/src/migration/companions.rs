@@ -1,0 +1,66 @@
+//! VMs that must share a host. In a drain one goes first, to a host that has room for all, and its rules pull the others after it.
+
+use std::sync::Arc;
+
+use berth_model::mobility::DrainState;
+use berth_model::placement::{RuleStrength, TopologyKey, VmAffinity};
+use berth_model::vm::Vm;
+use berth_model::{HostUid, VolumeUid};
+use berth_state::Cluster;
+
+pub(crate) fn ties_to_host(rule: &VmAffinity) -> bool {
+    !rule.anti && rule.strength == RuleStrength::Required && rule.topology_key == TopologyKey::Host
+}
+
+fn needs(vm: &Vm, other: &Vm) -> bool {
+    let mut rules = vm.spec.rules.affinity.iter();
+    vm.meta.project == other.meta.project
+        && rules.any(|rule| ties_to_host(rule) && rule.vms.matches(&other.meta.labels))
+}
+
+/// Whether a rule of either VM keeps it on the host of the other.
+pub fn are_tied(one: &Vm, other: &Vm) -> bool {
+    one.uid() != other.uid() && (needs(one, other) || needs(other, one))
+}
+
+/// The host of a VM, if a drain is emptying it.
+fn drained_host(view: &Cluster, vm: &Vm) -> Option<HostUid> {
+    let drain = view.drain_holding(vm.assignment.as_ref()?.host)?;
+    (drain.state == DrainState::Running).then_some(drain.host)
+}
+
+/// The VMs of a drained host that must follow this one. Each comes after one that it is tied to.
+pub(super) fn companions<'a>(view: &'a Cluster, vm: &Vm) -> Vec<&'a Arc<Vm>> {
+    let Some(host) = drained_host(view, vm) else { return Vec::new() };
+    let mut rest: Vec<_> =
+        view.vms_on(host).filter(|other| other.uid() != vm.uid() && view.needs_host(other, host)).collect();
+    let mut found: Vec<_> = rest.extract_if(.., |other| are_tied(vm, other)).collect();
+    let mut next = 0;
+    while let Some(companion) = found.get(next).copied() {
+        found.extend(rest.extract_if(.., |other| are_tied(companion, other)));
+        next += 1;
+    }
+    found
+}
+
+/// Whether a VM may leave the VMs that this rule names, because they will follow it.
+pub(crate) fn may_go_first(view: &Cluster, vm: &Vm, rule: &VmAffinity) -> bool {
+    if !ties_to_host(rule) {
+        return false;
+    }
+    if vm.assignment.is_none() {
+        // A cold move has chosen its next host.
+        return view.volumes.get(&VolumeUid(vm.meta.uid)).is_some_and(|disk| disk.storage.next_host.is_some());
+    }
+    let Some(host) = drained_host(view, vm) else { return false };
+    let is_named = |other: &&Arc<Vm>| {
+        other.uid() != vm.uid() && other.meta.project == vm.meta.project && rule.vms.matches(&other.meta.labels)
+    };
+    let mut named = view.vms_on(host).filter(is_named).peekable();
+    (named.peek().is_some() || rule.vms.matches(&vm.meta.labels)) && named.all(|other| needs(other, vm))
+}
+
+/// Whether a VM can leave only after another one, which nothing would pull after it.
+pub fn must_follow(view: &Cluster, vm: &Vm) -> bool {
+    vm.spec.rules.affinity.iter().any(|rule| ties_to_host(rule) && !may_go_first(view, vm, rule))
+}
