@@ -32,7 +32,7 @@ pub(crate) struct Args {
     /// List the parts whose code has changed since they last passed, with their minutes
     #[arg(long, exclusive = true)]
     stale: bool,
-    /// Duration of each time-limited phase, in minutes [default: 10 for a decoder, 30 for faults]
+    /// Duration of each time-limited phase, in minutes [default: 10 for a decoder, 30 for faults and a site]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     minutes: Option<u32>,
     /// First seed, to repeat a run [default: a new one]
@@ -207,6 +207,11 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
                 Program::Release("berth-sim"),
                 &format!("histories --scope failover --first {seed} --histories {histories}"),
             );
+            let sites = Phase::new(
+                format!("{count} histories of a site"),
+                Program::Release("berth-sim"),
+                &format!("histories --scope site --first {seed} --histories {count}"),
+            );
             let rollout = Phase::new(
                 "a rollout over 1,000 hosts",
                 Program::Release("berth-sim"),
@@ -226,7 +231,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
                         &format!("histories --first {first} --histories {count}"),
                     )
                 })
-                .chain([migrations, failovers, guest_clusters, rollout])
+                .chain([migrations, failovers, sites, guest_clusters, rollout])
                 .collect()
         }
         Part::Properties => vec![
@@ -277,6 +282,11 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             Phase::integration_tests("replaced QEMU", "test(vm_leaves_a_qemu)"),
         ],
         Part::Failover => failover_phases(),
+        Part::Site => vec![
+            Phase::integration_tests("a night at a site", "test(/^site::/)")
+                .with("BERTH_SITE_SEED", seed)
+                .with("BERTH_SITE_MINUTES", minutes.unwrap_or(30)),
+        ],
         Part::Install => installation::package_phases(),
         Part::Server => installation::server_phases(),
         Part::Ceph => installation::ceph_phases(),
@@ -422,6 +432,7 @@ fn build_for(part: Part) -> Result<()> {
         | Part::Network
         | Part::Migration
         | Part::Failover
+        | Part::Site
         | Part::Install
         | Part::Appliance
         | Part::Release
@@ -447,6 +458,7 @@ mod tests {
                 "7 histories from seed 10005",
                 "2002 histories of migrations",
                 "10007 histories of failover",
+                "2002 histories of a site",
                 "guest clusters with every fault at every step",
                 "a rollout over 1,000 hosts",
             ]

@@ -30,6 +30,8 @@ pub(super) enum Part {
     Migration,
     /// Freeze hosts, cut them from controllers and pools, and fence them by emulated BMCs, while a guest writes. Needs root
     Failover,
+    /// Use commands at random while schedules, rollouts and failovers run, and check the records of all guests. Needs root
+    Site,
     /// Install with cargo from git, and as Debian packages on emulated servers with systemd, as the manual says. Needs root
     Install,
     /// Use every feature that touches libvirt on emulated Debian 12 and 13 with KVM and AppArmor, from the packages. Needs root
@@ -63,6 +65,7 @@ impl Part {
             Self::Guests | Self::Life | Self::Network => 10,
             Self::Failover | Self::Migration | Self::Turns => 20,
             Self::Kube | Self::Storage => 25,
+            Self::Site => 35,
             Self::GuestCluster | Self::Install | Self::Release => 45,
             Self::Properties | Self::Raft => 60,
             Self::Ceph => 90,
@@ -95,6 +98,7 @@ impl Part {
             Self::Life
             | Self::Guests
             | Self::Backups
+            | Self::Site
             | Self::Migration
             | Self::Install
             | Self::Server

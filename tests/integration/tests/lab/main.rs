@@ -34,6 +34,7 @@ mod ports;
 mod projects;
 mod readme;
 mod scripts;
+mod site;
 mod situations;
 mod storage;
 mod supervision;

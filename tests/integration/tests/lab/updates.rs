@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use berth_integration::{World, program_path, wait_until};
@@ -27,21 +27,26 @@ async fn start_vm_on_h1(world: &World) {
     berth(world, "host uncordon h2").await;
 }
 
-fn write_script(path: &Path, text: &str) {
+pub(crate) fn write_script(path: &Path, text: &str) {
     fs::write(path, format!("#!/bin/sh\n{text}")).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// Waits for the order of a machine, and runs its updater, which finds no `systemctl` but the one in `dir`.
-async fn run_updater(world: &World, dir: &Path, machine: &str) {
+/// The program of a machine, and the directory of its orders.
+pub(crate) fn updater_of(world: &World, machine: &str) -> (&'static str, PathBuf) {
     let is_host = machine.starts_with('h');
     let (program, below) = if is_host { ("berth-hostd", "updates") } else { ("berth-controller", "beside/updates") };
-    let orders = world.lab().data_dir(machine).unwrap().join(below);
+    (program, world.lab().data_dir(machine).unwrap().join(below))
+}
+
+/// Waits for the order of a machine, and runs its updater, which finds no `systemctl` but the one in `dir`.
+pub(crate) async fn run_updater(world: &World, dir: &Path, machine: &str) {
+    let (program, orders) = updater_of(world, machine);
     wait_until(&format!("{machine} has an order"), DOMAIN_CHANGE_TIMEOUT, async || {
         if orders.join("order.json").exists() { Ok(()) } else { Err(berth(world, "update status").await) }
     })
     .await;
-    assert!(!is_host || world.host(machine).virsh(&["list", "--name"]).trim().is_empty());
+    assert!(!machine.starts_with('h') || world.host(machine).virsh(&["list", "--name"]).trim().is_empty());
     let mut updater = Command::new(program_path(program));
     updater.arg("run-update").arg(orders).arg("--reboot-flag").arg(dir.join("reboot-required")).current_dir(dir);
     updater.env("PATH", dir).env("BERTH_UPDATE_COMMAND", dir.join("update")).env("MACHINE", machine);

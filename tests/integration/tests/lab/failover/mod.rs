@@ -16,7 +16,7 @@ use crate::storage::{berth, berth_json};
 use crate::{BOOT_TIMEOUT, DOMAIN_CHANGE_TIMEOUT};
 use writers::WriterWatch;
 
-const RECORDS_SCRIPT: &str = include_str!("records.sh");
+pub(crate) const RECORDS_SCRIPT: &str = include_str!("records.sh");
 
 #[derive(Clone, Copy)]
 struct Setup<'a> {

@@ -1,7 +1,7 @@
 //! Networks across three hosts, seen from real guests. Booting them takes most of the time, so one test checks many things.
 
 mod refusals;
-mod services;
+pub(crate) mod services;
 
 use std::fmt::Write as _;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use super::{Guest, berth, probes};
 use crate::DOMAIN_CHANGE_TIMEOUT;
 
 /// An address in the local network of the lab that no member has.
-fn outside_address(world: &World, last: u8) -> Ipv4Addr {
+pub(crate) fn outside_address(world: &World, last: u8) -> Ipv4Addr {
     let IpAddr::V4(host) = world.lab().member("h1").unwrap().api_address().ip() else { unreachable!() };
     let [a, b, c, _] = host.octets();
     Ipv4Addr::new(a, b, c, last)

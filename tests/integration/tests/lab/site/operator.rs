@@ -1,0 +1,102 @@
+//! What the operator of a site does with VMs and their disks.
+
+use berth_rng::Rng;
+use jiff::Timestamp;
+
+use super::guests::Guest;
+use super::{Site, created_at, pause, text};
+
+/// A command that waits for a dead host must not hold up the night.
+const WAIT: &str = "--wait-timeout 3m";
+
+impl Site {
+    /// Two operators work at once. Each stops only the guests of its own `parity`, so that it knows what a restore gives up.
+    pub(super) async fn work_on_vms(&self, mut rng: Rng, parity: usize) {
+        let own: Vec<&Guest> = self.guests.iter().skip(parity).step_by(2).collect();
+        for number in 0.. {
+            pause(&mut rng, 10..45).await;
+            if !self.is_night() {
+                return;
+            }
+            if rng.chance(35) {
+                let guest = *rng.pick(&own);
+                self.interrupt(guest, &mut rng).await;
+            } else {
+                let name = rng.pick(&self.guests).name;
+                self.work_beside_guest(name, &format!("own{parity}-{number}"), &mut rng).await;
+            }
+        }
+    }
+
+    /// None of this may interrupt the guest. `prefix` makes new names.
+    async fn work_beside_guest(&self, name: &str, prefix: &str, rng: &mut Rng) {
+        let lines = match rng.within(0..10) {
+            0..3 => vec![format!("vm migrate {name} {WAIT}")],
+            3..5 => vec![format!("backup create {prefix}-{name} --vm {name} {WAIT}")],
+            5 => vec![
+                format!("snapshot create {prefix} --vm {name} {WAIT}"),
+                format!("snapshot clone {prefix} {prefix} --halted {WAIT}"),
+                format!("vm delete {prefix} --yes {WAIT}"),
+                format!("snapshot delete {prefix} --yes"),
+            ],
+            6 => vec![
+                format!("volume create {prefix} --size 4MiB --class shared"),
+                format!("vm disk attach {name} {prefix} {WAIT}"),
+                format!("vm disk detach {name} {prefix} {WAIT}"),
+                format!("volume delete {prefix}"),
+            ],
+            7 => vec![format!("volume resize {name} {}MiB", 16 + self.checked_backups.borrow().len() / 4)],
+            8 => vec![format!("volume move files --class {} {WAIT}", rng.pick(&["local", "shared"]))],
+            _ => vec![format!("vm update {name} --label seen-by={prefix}")],
+        };
+        for line in lines {
+            self.attempt(&line).await;
+        }
+    }
+
+    async fn interrupt(&self, guest: &Guest, rng: &mut Rng) {
+        let (name, force) = (guest.name, if rng.chance(50) { " --force" } else { "" });
+        let action = *rng.pick(&["restart", "stop", "restore", "pause", "reset"]);
+        let work = async {
+            match action {
+                "restart" => drop(self.attempt(&format!("vm restart {name} {WAIT}{force}")).await),
+                "reset" => drop(self.attempt(&format!("vm reset {name}")).await),
+                "pause" => {
+                    self.attempt(&format!("vm pause {name} {WAIT}")).await;
+                    pause(rng, 1..10).await;
+                    self.resume(name, rng).await;
+                }
+                _ => {
+                    self.attempt(&format!("vm stop {name} {WAIT}{force}")).await;
+                    if action == "restore" {
+                        self.restore(guest).await;
+                    }
+                    pause(rng, 0..30).await;
+                    self.attempt(&format!("vm start {name} {WAIT}")).await;
+                }
+            }
+        };
+        self.journal.disturb(format!("{action} of {name}"), vec![name.into()], work).await;
+    }
+
+    /// It is refused while the VM migrates.
+    async fn resume(&self, name: &str, rng: &mut Rng) {
+        while self.attempt(&format!("vm resume {name} {WAIT}")).await.err.contains("migrat") {
+            pause(rng, 2..5).await;
+        }
+    }
+
+    async fn restore(&self, guest: &Guest) {
+        let mut backups = self.list("backup").await;
+        backups.retain(|backup| {
+            text(&backup["metadata"]["name"]).contains(guest.name) && backup["status"]["ready"] == true
+        });
+        let Some(backup) = backups.iter().max_by_key(|backup| created_at(backup)) else { return };
+
+        let output = self.attempt(&format!("backup restore {} --yes {WAIT}", text(&backup["metadata"]["name"]))).await;
+        // A job that was accepted may succeed after the command has given up.
+        if output.error_code().is_none_or(|code| !code.starts_with("BE-2")) {
+            guest.undo(created_at(backup)..Timestamp::now());
+        }
+    }
+}
