@@ -87,6 +87,25 @@ fn revoked_kubeconfig_stays_revoked_after_a_restore() {
 }
 
 #[test]
+fn kubeconfig_ends_with_the_account_of_its_holder() {
+    let (mut simulation, prod) = (ready(1, 0), Target::named("", "prod"));
+    for account in ["ada", "root"] {
+        let grants = [berth_model::access::Grant { role: name("cluster-admin"), project: None }].into();
+        let (uid, labels) = (account.parse().unwrap(), std::collections::BTreeMap::new());
+        expect(simulation.command(Body::CreateAccount { uid, name: name(account), labels, grants }));
+    }
+    expect(simulation.ask(async |control, caller| control.add_kubeconfig_holder(caller, &prod).await));
+    let holders = |simulation: &mut Simulation| {
+        expect(simulation.run_for(30));
+        expect(simulation.check_guest());
+        expect(simulation.guest_cluster()).requests.holders.len()
+    };
+    assert_eq!(holders(&mut simulation), 1);
+    expect(simulation.command(Body::DeleteAccount { name: name("ada"), expect: Precondition::default() }));
+    assert_eq!(holders(&mut simulation), 0);
+}
+
+#[test]
 fn pool_of_backups_stays_while_a_guest_cluster_uses_it() {
     let mut simulation = Simulation::new(1);
     expect(simulation.create_with(1, 0, Simulation::with_backups));
@@ -207,7 +226,7 @@ fn predecessor_stays_while_its_successor_fails() {
         (NodeScript { ignores_scheduler: true, ..today }, broken, scheduler),
         (NodeScript { fails_late: true, ..today }, NEW_IMAGE, "it is at the step \"Registered\""),
         (NodeScript { fails_late: true, ..of_0_3 }, NEW_IMAGE, "it is at the step \"Registered\""),
-        (NodeScript { fails_late: true, is_unheard: true, ..of_0_3 }, NEW_IMAGE, "it is at the step"),
+        (NodeScript { fails_late: true, is_unheard: true, ..of_0_3 }, NEW_IMAGE, "its console does not show"),
     ] {
         let mut simulation = ready(1, 0);
         let before = names(&simulation);

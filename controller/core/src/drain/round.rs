@@ -173,7 +173,10 @@ impl<'a> Round<'a> {
         let may_disturb = drain.state == DrainState::Running && self.now < drain.deadline;
         let has_waited_for_owners = view.end_of_wait_for_owners(drain).is_some_and(|end| self.now >= end);
         let running: Vec<_> = view.vms_that_need(drain.host).collect();
-        let comes_last = |stopped: &Vm| !running.is_empty() && !running.iter().any(|vm| are_tied(vm, stopped));
+        let is_awaited = |stopped: &Vm| running.iter().any(|vm| are_tied(vm, stopped));
+        // They go last, because running VMs need the room on other hosts more.
+        entries.sort_by_cached_key(|(_, vm)| view.leaves_stopped(drain, vm));
+        let all_turns = view.mobility_spec().limits.per_host as usize;
         self.unbooked =
             entries.iter().filter(|(entry, _)| self.has_unbooked_target(entry)).map(|(_, vm)| *vm).collect();
         let mut waits = Vec::new();
@@ -193,12 +196,12 @@ impl<'a> Round<'a> {
                 }
                 Some(evacuation) => self.watch_evacuation(host, entry, vm, evacuation),
                 None if starting.contains(&entry.vm) => "it is starting".into(),
-                // They need the room on other hosts more.
-                None if may_disturb && comes_last(vm) && view.leaves_stopped(drain, vm) => {
-                    "running VMs go first".into()
-                }
                 None if may_disturb && view.leaves_stopped(drain, vm) => {
-                    self.move_stopped(host, entry, vm).err().unwrap_or_default()
+                    if free_turns < all_turns && !running.is_empty() && !is_awaited(vm) {
+                        "running VMs go first".into()
+                    } else {
+                        self.move_stopped(host, entry, vm).err().unwrap_or_default()
+                    }
                 }
                 None if may_disturb => {
                     self.begin_evacuation(host, entry, vm, &mut free_turns).err().unwrap_or_default()

@@ -129,6 +129,7 @@ fn describe_node(facts: Facts<'_>, node: &mut GuestNode, has_api: bool) {
                     .filter(|console| !console.step.is_empty())
                     .map(|console| format!("it is at the step {:?}", console.step))
             })
+            .or_else(|| found.map(|_| "its Node is ready, but its console does not show the end of kubeadm".into()))
             .unwrap_or_else(|| "it boots".into()),
         (NodeStage::Joined, _) => match survey {
             Some(survey) => unready(survey),

@@ -55,6 +55,10 @@ pub(super) fn plan(seed: u64) -> Plan {
     let mut faults = Vec::new();
     for _ in 0..rng.within(3..12) {
         let (kind, starts_at) = (rng.pick_weighted(&FAULTS), rng.within(SETUP_END..end - 2000));
+        // The operator of the simulation adopts or removes orphans at random, which no etcd survives.
+        if kind == FaultKind::Restore && equipment.has_guest_cluster {
+            continue;
+        }
         let duration = kind.draw_duration(&mut rng).min(end - starts_at);
         faults.push(Fault { starts_at, duration, kind, target_selector: rng.next_u64(), aim: None });
     }

@@ -15,7 +15,7 @@ use berth_model::mobility::{DrainPlan, DrainState};
 use berth_model::network::{LoadBalancerSpec, NetworkObjectSpec};
 use berth_model::placement::Selector;
 use berth_model::storage::{BackupSchedule, Retention};
-use berth_model::update::{ChannelIndex, Release, RolloutState, UpdateFile};
+use berth_model::update::{ChannelIndex, Release, RolloutState, UpdateFile, UpdateSpec};
 use berth_model::{HostUid, Millis, Name, Timestamp, Uid};
 use berth_state::storage::BackupCommand;
 use berth_state::testing::network::{balancer, create_object, pool as address_pool};
@@ -134,6 +134,10 @@ impl World {
                 if let Some(command) = self.next_setup_command(state) {
                     self.submit_command(command);
                 }
+            }
+            Stage::Night if state.updates.spec().is_automatic => {
+                let spec = UpdateSpec { is_automatic: false, ..state.updates.spec().clone() };
+                self.submit_command(UpdateCommand::Configure { spec, expect: Precondition::default() });
             }
             Stage::Night => self.site.stage = Stage::Morning(self.wall_clock_time()),
             Stage::Morning(_)

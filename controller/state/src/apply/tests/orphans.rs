@@ -155,6 +155,19 @@ fn orphan_of_waiting_vm_is_adopted_in_place() {
 }
 
 #[test]
+fn orphan_is_not_adopted_onto_the_disk_of_another_host() {
+    let (mut world, host) = (World::with_pools(), host_uid(1));
+    let vm = world.add_vm(u32::try_from(ORPHAN_VM_NUMBER).unwrap(), vm_spec(2, Bytes::mib(64)));
+    world.assign(vm, host_uid(2), [2, 3], 0);
+    world.confirm_dead(2);
+    let resources = world.resources_on_host(vm, host, [2, 3], 0);
+    world.apply_ok(report_host_command(1, Report { number: 2, orphans: Some(vec![orphan()]), ..Report::default() }));
+    world.apply_ok(Body::NoteHoldings { host, orphan_placements: vec![orphan_placement(resources)] });
+    let refusal = world.apply_rejected(adopt_orphan(host)).to_string();
+    assert!(refusal.contains("vm/vm-7") && refusal.contains("h2"), "{refusal}");
+}
+
+#[test]
 fn conflicting_or_unknown_orphan_is_not_adopted() {
     let (world, host) = world_with_orphan();
     let mut named = world.clone();

@@ -45,9 +45,10 @@ impl Journal {
     }
 
     pub(super) fn note_command(&self, line: &str, output: &CommandOutput) {
-        let error = output.err.lines().find(|line| line.starts_with("error[")).unwrap_or("done");
+        let error = output.err.lines().find(|line| line.starts_with("error")).unwrap_or("done");
         println!("{:5} s  berth {line}: {error}", self.seconds(Timestamp::now()));
-        self.count(line.split(' ').take(2).collect::<Vec<_>>().join(" "), output.error_code().unwrap_or("done"));
+        let result = if output.exit == Some(0) { "done" } else { output.error_code().unwrap_or("failed") };
+        self.count(line.split(' ').take(2).collect::<Vec<_>>().join(" "), result);
     }
 
     /// Does something that may interrupt these guests.

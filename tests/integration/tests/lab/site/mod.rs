@@ -122,7 +122,7 @@ impl Site {
     async fn attempt(&self, line: &str) -> CommandOutput {
         let output = try_berth(&self.world, line).await;
         self.journal.note_command(line, &output);
-        let has_reason = output.error_code().is_some_and(|code| !code.starts_with("BE-9"));
+        let has_reason = output.exit == Some(1) && output.err.contains("error") && !output.err.contains("BE-9");
         assert!(output.exit == Some(0) || has_reason, "{output:#?}");
         output
     }
@@ -155,7 +155,7 @@ impl Site {
             }
             let guest = self.guests.iter().find(|guest| name.contains(guest.name)).unwrap();
             let (vault, volume) = (self.vault.display(), guest.name);
-            let extract = format!("backup extract {vault} {name} {}  --volume {volume}", file.display());
+            let extract = format!("backup extract {vault} {name} {} --volume {volume}", file.display());
             let output = try_berth(&self.world, &extract).await;
             if output.exit == Some(0) {
                 guest.assert_records(name, &std::fs::read(&file).unwrap(), created_at(backup));

@@ -31,7 +31,8 @@ impl Site {
     /// None of this may interrupt the guest. `prefix` makes new names.
     async fn work_beside_guest(&self, name: &str, prefix: &str, rng: &mut Rng) {
         let lines = match rng.within(0..10) {
-            0..3 => vec![format!("vm migrate {name} {WAIT}")],
+            // It stays in the queue if the VM must share its host with another.
+            0..3 => vec![format!("vm migrate {name} --wait-timeout 30s")],
             3..5 => vec![format!("backup create {prefix}-{name} --vm {name} {WAIT}")],
             5 => vec![
                 format!("snapshot create {prefix} --vm {name} {WAIT}"),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use berth_host::agent::Agent;
 use berth_model::host::Liveness;
-use berth_model::mobility::{Drain, DrainState};
+use berth_model::mobility::{Drain, DrainState, MigrationState};
 use berth_model::network::NetworkObject;
 use berth_model::storage::{Job, JobAction};
 use berth_model::vm::{RunStrategy, Vm};
@@ -174,13 +174,20 @@ impl World {
         if drain.state != DrainState::Running || drain.is_partial || !self.works(state, drain.host) {
             return Vec::new();
         }
-        let backups = state.running_jobs().filter(|job| job.host == Some(drain.host) && is_scheduled(state, job));
+        // A call that a fault has lost must time out first.
+        let is_calm = self.site.last_trouble.0 + CALM_TIME < self.now;
+        let backups =
+            state.running_jobs().filter(|job| is_calm && job.host == Some(drain.host) && is_scheduled(state, job));
         let mut waits: Vec<_> = backups
             .map(|job| Wait { limit: BACKUP_YIELDS, object: job.meta.uid, details: job.description.clone() })
             .collect();
         let is_excused = |vm: &Vm| {
             let companion = Self::host_of_companion(state, vm).filter(|host| *host != drain.host);
-            self.is_held_elsewhere(state, vm)
+            // The copy of a busy guest takes long.
+            let is_copied =
+                state.active_migration(vm.uid()).is_some_and(|migration| migration.state == MigrationState::Copying);
+            is_copied
+                || self.is_held_elsewhere(state, vm)
                 || companion.is_some_and(|host| !self.takes_vms(state, host))
                 || vm.observed.as_ref().is_some_and(|observed| observed.failures > 3)
         };
