@@ -1,6 +1,6 @@
 //! Guest clusters against a model of kubeadm and etcd. `./x soak sim` has every fault at every step, and other seeds.
 
-use berth_control::admit::Target;
+use berth_control::admit::{CreateAccount, GrantRequest, Target};
 use berth_model::Millis;
 use berth_model::guest_cluster::{GuestClusterPhase, GuestClusterStatus, NodeRange, NodeStage};
 use berth_model::testing::{host_uid, name};
@@ -90,9 +90,9 @@ fn revoked_kubeconfig_stays_revoked_after_a_restore() {
 fn kubeconfig_ends_with_the_account_of_its_holder() {
     let (mut simulation, prod) = (ready(1, 0), Target::named("", "prod"));
     for account in ["ada", "root"] {
-        let grants = [berth_model::access::Grant { role: name("cluster-admin"), project: None }].into();
-        let (uid, labels) = (account.parse().unwrap(), std::collections::BTreeMap::new());
-        expect(simulation.command(Body::CreateAccount { uid, name: name(account), labels, grants }));
+        let grants = vec![GrantRequest { role: "cluster-admin".into(), project: String::new() }];
+        let request = CreateAccount { name: account.into(), grants, ..CreateAccount::default() };
+        expect(simulation.ask(async |control, caller| control.create_account(caller, &request).await));
     }
     expect(simulation.ask(async |control, caller| control.add_kubeconfig_holder(caller, &prod).await));
     let holders = |simulation: &mut Simulation| {
