@@ -29,13 +29,11 @@ pub use vm_plan::PlannedVm;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_model::Uid;
 use berth_model::access::Right;
 use berth_model::host::Host;
 use berth_model::vm::{Vm, VmStatus};
-use berth_model::{Actor, RequestId, Revision};
+use berth_model::{Actor, RequestId, Revision, Uid};
 use berth_state::apply::check_required_version;
-
 use berth_state::requests::Lookup;
 use berth_state::{Batch, Body, Cluster, Command, CommandAnswer, Outcome, Rejection, may_ask};
 
@@ -128,7 +126,7 @@ impl std::fmt::Debug for Control {
 }
 
 /// A host stops a backup within seconds, and clients wait longer than this.
-const GIVE_WAY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(8);
+const GIVE_WAY_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long an answer waits until this member has applied the change. A member that is further behind returns an
 /// error instead of an older state.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);

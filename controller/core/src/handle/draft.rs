@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_model::{Actor, Millis, RequestId, Revision, Timestamp};
-use berth_state::Rejection;
 use berth_state::apply::apply;
-use berth_state::{Batch, Body, Cluster, Command, CommandAnswer};
+use berth_state::{Batch, Body, Cluster, Command, CommandAnswer, Rejection};
 
 use super::Control;
 use crate::error::Error;

@@ -109,8 +109,12 @@ impl Action {
 fn refusal(view: &Cluster, actor: &Actor, own_project: &Name, actions: &[Action]) -> Option<String> {
     actions.iter().find_map(|action| {
         let project = if let Action::Copy { project, .. } = action { project } else { own_project };
-        let reads_disk_of_other_vm = matches!(action, Action::Copy { volume, .. } if project != own_project
-            && Name::subdomain(volume).ok().and_then(|name| view.volume_by_name(project, &name)).is_some_and(|volume| volume.holder.is_some()));
+        let belongs_to_vm = |name: &str| {
+            let volume = Name::subdomain(name).ok().and_then(|name| view.volume_by_name(project, &name));
+            volume.is_some_and(|volume| volume.holder.is_some())
+        };
+        let reads_disk_of_other_vm =
+            project != own_project && matches!(action, Action::Copy { volume, .. } if belongs_to_vm(volume));
         let mut rights = action.rights().into_iter().chain(reads_disk_of_other_vm.then_some(Right::VmUpdate));
         let right = rights.find(|right| !view.is_allowed(actor, *right, Some(project)))?;
         Some(format!(

@@ -244,13 +244,15 @@ fn evacuate(
     let vm = find_undeleted_vm(cluster, uid, ANY_REVISION)?;
     // Its budgets have counted it since its owner was told.
     let is_overdue = has_waited && entry.evacuation == Some(Evacuation::TellOwner);
+    let is_migration_in_way =
+        |claim: Claim<'_>| matches!(claim.owner, Owner::Migration(_)) && claim.holds_up(Operation::Drain);
     let is_its_turn = (entry.evacuation.is_none() || is_overdue)
-        && !cluster.claims_on_vm(uid).any(|claim| matches!(claim.owner, Owner::Migration(_)) && claim.holds_up(Operation::Drain))
+        && !cluster.claims_on_vm(uid).any(is_migration_in_way)
         && cluster.needs_host(&vm, host)
         // Its owner has just stopped it, and it must not be started again.
         && vm.effective_run_strategy() != RunStrategy::Halted
         && next_evacuations(&vm, entry).contains(&evacuation)
- && (is_overdue || cluster.budget_objection(&vm).is_none());
+        && (is_overdue || cluster.budget_objection(&vm).is_none());
     if !is_its_turn {
         return Err(Rejection::PlanOutdated);
     }
