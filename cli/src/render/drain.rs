@@ -46,6 +46,9 @@ pub(crate) fn plan(plan: &DrainPlanView, style: Style) -> String {
     }
     let mut text = table.render(style.colour);
     let _ = write!(text, "{} on {host}: about {}", vm_count(vms.len()), format_estimate(*duration_ms));
+    if vms.iter().any(|vm| vm.evacuation.as_deref() == Some("TellOwner")) {
+        text += ", without the wait for owners";
+    }
     if plan.stuck_count() > 0 {
         let _ = write!(text, "; {} cannot leave", plan.stuck_count());
     }

@@ -20,6 +20,8 @@ const SHARED_DIR: &str = "/given";
 const PASSED_LINE: &str = "run ended with 0";
 /// Last line of a test that ends with a reset of the machine.
 const AWAITING_RESET_LINE: &str = "waiting until the watchdog resets this machine";
+/// The last line of a script that systemd ends.
+const AWAITING_SHUTDOWN_LINE: &str = "waiting until this machine has shut down";
 /// Seconds after which the machine is stopped, so that its output is shown: the test runner would end the test a little
 /// later without any output.
 const MACHINE_TIMEOUT_SECONDS: &str = "650";
@@ -78,9 +80,9 @@ pub(crate) fn passes(machine: &mut Child, name: &str) -> bool {
         String::from_utf8_lossy(&line).trim_end().clone_into(&mut last);
         println!("{name}: {last}");
     }
-    // A reset ends QEMU successfully, a timeout does not.
+    // A reset or a shutdown ends QEMU successfully, a timeout does not.
     let ended = machine.wait().expect("QEMU ends");
-    last == PASSED_LINE || last == AWAITING_RESET_LINE && ended.success()
+    last == PASSED_LINE || [AWAITING_RESET_LINE, AWAITING_SHUTDOWN_LINE].contains(&last.as_str()) && ended.success()
 }
 
 /// Ends a test inside the machine. It passes if the watchdog then resets the machine.

@@ -57,3 +57,17 @@ done
 berth migration list
 touch /mnt/nfs/left
 wait_until test -e /mnt/nfs/empty
+
+step 'a shutdown of the second server'
+berth host uncordon h2
+for vm in local shared; do
+    berth vm migrate $vm --to h2
+done
+touch /mnt/nfs/may-shut-down
+runs_here() { [ "$(vm_field "$1" '.status.host + " " + .status.phase')" = 'h1 Running' ]; }
+for vm in local shared; do
+    wait_until runs_here $vm
+done
+guests_go_on 3m
+# It needs this server to unmount the pool.
+wait_until sh -c "! grep -q '10\.0\.0\.2' /proc/fs/nfsd/clients/*/info"

@@ -18,3 +18,11 @@ until [ -e /mnt/nfs/left ]; do
 done
 wait_until sh -c '! virsh list --all --name | grep berth- && ! ls /var/lib/berth/volumes/*.qcow2'
 touch /mnt/nfs/empty
+until [ -e /mnt/nfs/may-shut-down ]; do
+    [ ! -e /mnt/nfs/failed ]
+    sleep 1
+done
+echo 'waiting until this machine has shut down'
+exec > /dev/null 2>&1
+systemctl poweroff
+sleep infinity
