@@ -52,7 +52,10 @@ pub(super) fn patches(cluster: &GuestCluster, node: &GuestNode) -> Vec<(String, 
     // The field `etcd` of the configuration belongs to the image. Of two flags with one name, the last counts.
     let slow =
         [("heartbeat-interval", "1000"), ("election-timeout", "10000")].into_iter().filter(|_| cluster.spec.is_slow);
-    let append = |(name, value)| json!({"op": "add", "path": "/spec/containers/0/command/-", "value": format!("--{name}={value}")});
+    let append = |(name, value)| {
+        let flag = format!("--{name}={value}");
+        json!({"op": "add", "path": "/spec/containers/0/command/-", "value": flag})
+    };
     let flags: Vec<_> = slow.chain(cluster.spec.kubeadm.flags_of("etcd")).map(append).collect();
     patches.extend((!flags.is_empty()).then(|| ("etcd1+json.json".to_owned(), flags.into())));
     patches
@@ -194,7 +197,15 @@ fn volumes(cluster: &GuestCluster, component: &str) -> Vec<Value> {
         ("files", KubeadmSettings::FILES_DIRECTORY, is_named(KubeadmSettings::FILES_DIRECTORY)),
         ("logs", LOG_DIRECTORY, is_named(LOG_DIRECTORY)),
     ];
-    let volume = |(name, path, _)| json!({"name": name, "hostPath": path, "mountPath": path, "readOnly": path != LOG_DIRECTORY, "pathType": "DirectoryOrCreate"});
+    let volume = |(name, path, _)| {
+        json!({
+            "name": name,
+            "hostPath": path,
+            "mountPath": path,
+            "readOnly": path != LOG_DIRECTORY,
+            "pathType": "DirectoryOrCreate",
+        })
+    };
     all.into_iter().filter(|(.., is_needed)| *is_needed).map(volume).collect()
 }
 

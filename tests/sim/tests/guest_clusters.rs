@@ -72,18 +72,72 @@ fn upgrade_waits_for_its_backup() {
     assert_eq!(simulation.backup_count(), 4);
 }
 
-#[test]
-fn revoked_kubeconfig_stays_revoked_after_a_restore() {
+/// Its backup has a holder that has been revoked since.
+fn restoring_after_revocation() -> Simulation {
     let (mut simulation, prod) = (Simulation::new(1), Target::named("", "prod"));
     expect(simulation.create_with(1, 0, Simulation::with_backups));
     expect(simulation.ask(async |control, caller| control.add_kubeconfig_holder(caller, &prod).await));
     expect(simulation.run_until_ready());
-    expect(simulation.check_guest());
+    assert_eq!(simulation.holders_behind_balancer(), [1]);
     expect(simulation.ask(async |control, caller| control.revoke_guest_credentials(caller, &prod, None, false).await));
     expect(simulation.run_until_ready());
     expect(simulation.restore_etcd(&expect(simulation.last_backup())));
+    simulation
+}
+
+/// Until an API server answers clients, which must have no holders then.
+fn assert_returns_without_holders(simulation: &mut Simulation) {
+    let deadline = simulation.elapsed() + 3600;
+    expect(simulation.run_for(2));
+    while simulation.holders_behind_balancer().is_empty() && simulation.elapsed() < deadline {
+        expect(simulation.run_for(2));
+    }
+    assert_eq!(simulation.holders_behind_balancer(), [0]);
+}
+
+#[test]
+fn revoked_kubeconfig_stays_revoked_during_a_restore() {
+    let mut simulation = restoring_after_revocation();
+    assert_returns_without_holders(&mut simulation);
     expect(simulation.run_until_ready());
     expect(simulation.check_guest());
+}
+
+#[test]
+fn revocation_outlasts_the_loss_of_the_restored_node() {
+    for fault in [Fault::HostDies, Fault::HostWiped] {
+        let mut simulation = restoring_after_revocation();
+        simulation.set_script(NodeScript { fails_late: true, ..NodeScript::default() });
+        assert_returns_without_holders(&mut simulation);
+        let newest = expect(simulation.status()).nodes.len() - 1;
+        simulation.schedule(&[(0, fault(host_of(&simulation, newest)))]);
+        assert_returns_without_holders(&mut simulation);
+    }
+}
+
+#[test]
+fn founder_without_its_disk_gets_no_clients() {
+    let mut simulation = ready(1, 0);
+    simulation.schedule(&[(0, Fault::HostWiped(host_of(&simulation, 0)))]);
+    for _ in 0..300 {
+        expect(simulation.run_for(2));
+        assert!(simulation.holders_behind_balancer().is_empty(), "{:?}", simulation.status());
+    }
+    let status = expect(simulation.status());
+    assert!(status.message.contains("berth kube restore") && !status.nodes[0].is_ready, "{status:?}");
+}
+
+#[test]
+fn restore_is_refused_while_no_host_takes_its_node() {
+    let mut simulation = Simulation::new(1);
+    expect(simulation.create_with(1, 0, Simulation::with_backups));
+    expect(simulation.run_until_ready());
+    for host in (1..=5).map(host_uid) {
+        let patch = Box::new(HostPatch { cordoned: Some(true), ..HostPatch::default() });
+        expect(simulation.command(Body::UpdateHost { host, patch, expect: Precondition::default() }));
+    }
+    let refusal = simulation.restore_etcd(&expect(simulation.last_backup())).unwrap_err();
+    assert!(refusal.contains("cannot get a node for the backup"), "{refusal}");
 }
 
 #[test]

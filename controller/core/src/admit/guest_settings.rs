@@ -145,14 +145,19 @@ fn check_flag(key: &str, value: &str, files: &[AddonFile]) -> Result<(), Error> 
     });
     if !is_valid {
         let components = KubeadmSettings::COMPONENTS.join(", ");
-        return Err(refused("is not COMPONENT/NAME".into())
-            .hint(format!("write the name without --, after one of {components}")));
+        return Err(refused("is not COMPONENT/NAME".into()).hint(format!(
+            "write the name in lower case and without --, such as kubelet/max-pods, after one of {components}"
+        )));
     }
     if OWN_FLAGS.iter().any(|own| key == *own || own.ends_with('-') && key.starts_with(own)) {
         return Err(refused("is set by Berth".into()));
     }
     if value.len() > MAX_FLAG_BYTES || value.contains(|letter: char| letter.is_control() || !letter.is_ascii()) {
         return Err(refused(format!("must have at most {MAX_FLAG_BYTES} printable ASCII characters")));
+    }
+    let lacks_rbac = !value.split(',').any(|mode| mode == "RBAC") || value.contains("AlwaysAllow");
+    if key == "kube-apiserver/authorization-mode" && lacks_rbac {
+        return Err(refused("must have RBAC and not AlwaysAllow, or kubeconfigs cannot be revoked".into()));
     }
     let is_of_kubelet = key.starts_with("kubelet/");
     // kubeadm writes the flags of the kubelet into one line that systemd splits.

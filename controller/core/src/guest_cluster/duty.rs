@@ -7,24 +7,22 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use berth_model::VolumeUid;
 use berth_model::access::Right;
 use berth_model::guest_cluster::{
-    EtcdBackup, GuestCluster, GuestNode, GuestRequest, NodeStage, ROLE_LABEL, digest_of, parse_version,
+    EtcdBackup, GuestCluster, GuestNode, GuestRequest, NodeStage, digest_of, parse_version,
 };
-use berth_state::claims::Operation;
-
 use berth_model::network::{NetworkObjectKind, NetworkObjectSpec};
 use berth_model::session::UserData;
-use berth_model::{Actor, ActorRole, Meta, Millis, Name, Uid};
+use berth_model::{Actor, ActorRole, Meta, Millis, Name, Uid, VolumeUid};
 use berth_planner::PlannerIndex;
+use berth_state::claims::Operation;
 use berth_state::guest_clusters::GuestClusterCommand;
-
 use berth_state::network_objects::NetworkCommand;
 use berth_state::{Body, Cluster, Precondition};
 
 use super::actions::next_task;
 use super::backups::{Attempt, Outcome};
+use super::balancing;
 use super::findings::{Answer, Findings, Pace, Task, elapsed, is_running, vm_of};
 use super::parts::{self, MAX_BATCH_LENGTH, key_of, transaction};
 use super::plan::{Facts, Plan};
@@ -243,6 +241,7 @@ impl Round<'_, '_> {
             || cluster.requests.restore.is_some() && self.own.findings.answer.is_none()
         {
             self.own.findings.applied = None;
+            self.own.findings.results.retain(|task, _| !matches!(task, Task::BindHolders(_)));
         }
         let wall_clock = self.step.services.wall_clock();
         let facts = Facts { view, cluster, findings: &self.own.findings, now, wall_clock };
@@ -320,20 +319,8 @@ impl Round<'_, '_> {
             let (request, expect) = (GuestRequest::Revoke { holders, token: false }, Precondition::default());
             bodies.push(GuestClusterCommand::Request { project, name, uid, request, expect }.into());
         }
-        // An adopted VM has lost the labels by which the load balancers find it.
-        for node in cluster.nodes.iter().filter(|node| node.is_outdated && node.stage < NodeStage::Leaving) {
-            if vm_of(view, node).is_some_and(|vm| !vm.meta.labels.contains_key(ROLE_LABEL)) {
-                let (set, expect) = (parts::vm_labels(cluster, node), Precondition::default());
-                bodies.push(Body::SetLabels { vm: node.vm, set, remove: Vec::new(), expect });
-            }
-        }
-        // Its API server fails from the moment its member is removed, so it leaves the load balancer before.
-        for node in cluster.nodes.iter().filter(|node| node.stage == NodeStage::Leaving) {
-            if vm_of(view, node).is_some_and(|vm| vm.meta.labels.contains_key(ROLE_LABEL)) {
-                let (remove, expect) = (vec![ROLE_LABEL.to_owned()], Precondition::default());
-                bodies.push(Body::SetLabels { vm: node.vm, set: BTreeMap::new(), remove, expect });
-            }
-        }
+        bodies
+            .extend(cluster.nodes.iter().filter_map(|node| balancing::change(view, cluster, &self.own.findings, node)));
         bodies.extend(self.rotation(addons_key).transpose().map_err(|error| error.message)?);
         let project = &cluster.meta.project;
         let spec = NetworkObjectSpec::Policy(parts::policy(view, cluster, self.controllers));

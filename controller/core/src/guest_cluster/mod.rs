@@ -9,6 +9,7 @@
 
 mod actions;
 mod backups;
+mod balancing;
 mod duty;
 mod findings;
 pub(crate) mod parts;

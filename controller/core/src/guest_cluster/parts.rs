@@ -208,7 +208,7 @@ pub(crate) fn vm_request(view: &Cluster, cluster: &GuestCluster, node: &GuestNod
     CreateVm {
         project: cluster.meta.project.to_string(),
         name: node.name.to_string(),
-        labels: vm_labels(cluster, node),
+        labels: super::balancing::first_labels(cluster, node),
         instance_type: template.instance_type.as_ref().filter(is_unchanged).map(Name::to_string),
         cpus: Some(template.cpus),
         memory: Some(template.memory.0),

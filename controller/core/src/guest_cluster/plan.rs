@@ -252,6 +252,7 @@ impl<'a> Plan<'a> {
             .filter(|node| is_admitted(node))
             .for_each(|node| leave(node, NodeStage::Deleting, &reason));
         self.observed.identity.clear();
+        self.observed.bound_holders = 0;
         self.observed.addons_applied_with.clear();
     }
 
@@ -269,6 +270,11 @@ impl<'a> Plan<'a> {
         let reason = facts.loss(founder).map(str::to_owned).or_else(|| facts.difference(founder)).or_else(late);
         if let Some(reason) = reason.filter(|_| is_silent) {
             leave(founder, NodeStage::Deleting, &reason);
+        }
+        // It or its successor may begin with the backup again, which has the holders and the add-ons of its time.
+        if is_silent {
+            self.observed.bound_holders = 0;
+            self.observed.addons_applied_with.clear();
         }
     }
 

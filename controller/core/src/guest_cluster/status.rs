@@ -7,6 +7,7 @@ use berth_model::network::NetworkObjectKind;
 use berth_model::vm::VmPhase;
 use berth_state::Cluster;
 
+use super::balancing::has_lost_disk;
 use super::findings::vm_of;
 use crate::status::{derive_vm_status, phase_of};
 
@@ -15,7 +16,7 @@ pub fn status(view: &Cluster, cluster: &GuestCluster, shows_consoles: bool) -> G
     let mut nodes: Vec<_> = cluster.nodes.iter().collect();
     nodes.sort_by_key(|node| (!node.is_control_plane(), &node.pool));
     let version = nodes.iter().find(|node| node.is_control_plane() && node.is_ready).map(|node| node.version.clone());
-    let statuses: Vec<_> = nodes.iter().map(|node| node_status(view, node, shows_consoles)).collect();
+    let statuses: Vec<_> = nodes.iter().map(|node| node_status(view, cluster, node, shows_consoles)).collect();
     let steps = if cluster.meta.is_deleting() {
         deletion_steps(view, cluster, &statuses)
     } else {
@@ -95,13 +96,14 @@ fn has_lost_majority(view: &Cluster, cluster: &GuestCluster) -> bool {
     2 * members.clone().filter(is_away).count() > members.count()
 }
 
-fn node_status(view: &Cluster, node: &GuestNode, shows_console: bool) -> NodeStatus {
+fn node_status(view: &Cluster, cluster: &GuestCluster, node: &GuestNode, shows_console: bool) -> NodeStatus {
     let vm = view.vms.get(&node.vm);
     let vm_status = vm.map(|vm| derive_vm_status(view, vm));
     let waits_for = match &vm_status {
         None if node.stage < NodeStage::Deleting => "its VM was deleted".to_owned(),
         Some(vm) if vm.phase != VmPhase::Running && vm.message.is_empty() => format!("its VM is {}", vm.phase),
         Some(vm) if vm.phase != VmPhase::Running => format!("its VM is {}: {}", vm.phase, vm.message),
+        _ if has_lost_disk(view, cluster, node) => "it has left a boot disk on a dead host".to_owned(),
         _ => node.waits_for.clone(),
     };
     let leaves = (!node.leaves_because.is_empty()).then(|| format!("it leaves because {}", node.leaves_because));
@@ -110,7 +112,7 @@ fn node_status(view: &Cluster, node: &GuestNode, shows_console: bool) -> NodeSta
         name: node.name.clone(),
         pool: node.pool.clone(),
         stage: node.stage,
-        is_ready: node.is_ready && may_run(view, node),
+        is_ready: node.is_ready && may_run(view, node) && !has_lost_disk(view, cluster, node),
         image: node.image.clone(),
         version: node.version.clone(),
         host: vm_status.and_then(|vm| vm.host).map(|(_, name)| name),
@@ -143,6 +145,9 @@ fn steps(view: &Cluster, cluster: &GuestCluster, nodes: &[NodeStatus]) -> Vec<Gu
     } else if !observed.api_problem.is_empty() && !observed.identity.is_empty() {
         control_plane.is_done = false;
         control_plane.message = format!("the API server does not answer: {}", observed.api_problem);
+        if cluster.nodes.iter().any(|node| has_lost_disk(view, cluster, node)) {
+            control_plane.message += "; if most of its nodes have lost their disks, use 'berth kube restore'";
+        }
     } else if has_lost_majority(view, cluster) {
         control_plane.is_done = false;
         control_plane.message =

@@ -59,7 +59,16 @@ fn addon(name: &str, text: &[u8]) -> (String, UserData) {
 #[tokio::test]
 async fn invalid_requests_are_refused_and_leave_nothing() {
     type Change = fn(&mut GuestClusterRequest);
-    let cases: [(Change, &str, &str); 22] = [
+    let cases: [(Change, &str, &str); 23] = [
+        (
+            |request| {
+                let flags = [("kube-apiserver/authorization-mode".into(), "Node,RBAC,AlwaysAllow".into())].into();
+                request.kubeadm =
+                    Some(crate::admit::KubeadmRequest { flags, api_names: Vec::new(), files: Vec::new() });
+            },
+            "BE-1080",
+            "cannot be revoked",
+        ),
         (|request| request.workers[0].disk_size = Some(20), "BE-1080", "workers[0].disk_size"),
         (|request| request.workers[0].cpus = Some(0), "BE-1003", "workers[0].cpus"),
         (

@@ -7,7 +7,7 @@ use berth_model::access::Right;
 use berth_model::guest_cluster::{
     EtcdBackup, GuestCluster, GuestClusterSpec, GuestRequest, NodePool, NodeStage, parse_version,
 };
-use berth_model::host::Host;
+use berth_model::host::{Host, Liveness};
 use berth_model::image::ImageOnHost;
 use berth_model::storage::{BackupAction, BackupCall, EtcdAction};
 use berth_model::{Actor, Name, Uid};
@@ -160,9 +160,28 @@ impl Control {
                 return Err(Error::from(Rejection::GuestClusterRefused { reason })
                     .hint("first name an image of that version or the next with 'berth kube upgrade --no-wait'"));
             }
+            self.check_capacity_for_restore(&self.applied_state(), cluster)?;
             Ok(GuestRequest::Restore(backup.clone()))
         })
         .await
+    }
+
+    /// A control plane that works is not given up for one that cannot start.
+    fn check_capacity_for_restore(&self, view: &Cluster, cluster: &GuestCluster) -> Result<(), Error> {
+        let members = cluster.nodes.iter().filter(|node| node.is_control_plane());
+        let mut hosts = members.filter_map(|node| view.hosts.get(&view.vms.get(&node.vm)?.assignment.as_ref()?.host));
+        let frees_capacity = hosts.any(|host| host.liveness == Liveness::Alive && !host.spec.cordoned);
+        if frees_capacity || !cluster.observed.api_problem.is_empty() {
+            return Ok(());
+        }
+        let (mut trial, mut index, mut restored) = (view.clone(), PlannerIndex::default(), cluster.clone());
+        restored.nodes.retain(|node| !node.is_control_plane());
+        match self.try_node(&mut trial, &mut index, &mut restored, &cluster.spec.control_plane, "a node for the backup")
+        {
+            // The old nodes free their quota.
+            Err(error) if error.code == "BE-2052" => Ok(()),
+            result => result,
+        }
     }
 
     /// The pool in which to look for backups of etcd; by default the one that gets them, or got the last.

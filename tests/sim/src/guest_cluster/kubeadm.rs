@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use berth_control::guest_cluster::{
     BackupOrder, BootFacts, EtcdMember, GuestAccess, GuestAction, GuestPort, NodeConsole, Survey, SurveyedNode,
 };
-use berth_model::guest_cluster::{EtcdBackup, GuestCluster, GuestNode, NodeStage};
+use berth_model::guest_cluster::{EtcdBackup, GuestCluster, GuestNode, NodeStage, POOL_LABEL};
 use berth_model::vm::Vm;
 use berth_model::{Bytes, Timestamp, VmUid};
 use berth_rng::Rng;
@@ -164,7 +164,7 @@ impl Model {
             host,
             image: vm.spec.image.name.to_string(),
             address: vm.nics.first().map(|nic| nic.address.v4.into()),
-            is_control_plane: vm.meta.labels.get("cluster.x-k8s.io/role").is_some_and(|role| role == "control-plane"),
+            is_control_plane: vm.meta.labels.get(POOL_LABEL).is_some_and(|pool| pool == "control-plane"),
             is_founder: user_data == FOUNDER,
             is_restorer: user_data == RESTORER,
             backup: None,
@@ -198,7 +198,7 @@ impl Model {
     }
 
     /// The cluster whose API server answers in this machine.
-    fn served_by(&self, machine: &Machine) -> Option<usize> {
+    pub(crate) fn served_by(&self, machine: &Machine) -> Option<usize> {
         let cluster = machine.cluster.filter(|_| machine.is_up)?;
         let member = self.clusters[cluster].members.get(&machine.member?)?;
         (!member.is_learner && self.has_majority(cluster, None)).then_some(cluster)

@@ -16,7 +16,7 @@ use berth_control::leader::{Agenda, AnyDuty, Context, DutyId, Request, Services}
 use berth_control::ports::Readable;
 use berth_control::reconcile::{HeartbeatCheck, Reconciler, build_leader_batch};
 use berth_control::{Answer, Caller, Control, Error, Seal};
-use berth_model::guest_cluster::{GuestCluster, GuestClusterPhase, GuestClusterStatus};
+use berth_model::guest_cluster::{GuestCluster, GuestClusterPhase, GuestClusterStatus, ROLE_LABEL};
 use berth_model::host::{Host, Inventory, Liveness};
 use berth_model::network::{NetworkObjectSpec, ObservedRules};
 use berth_model::session::{Report, VmReport};
@@ -122,6 +122,7 @@ impl Simulation {
         let mut world = World::new();
         for number in 1..=HOSTS {
             world.apply_ok(report_host_command(number, first_report()));
+            world.note_pools(number, Bytes::gib(1000));
         }
         for (name, number) in [(OLD_IMAGE, 2), (NEW_IMAGE, 3), (BROKEN_IMAGE, 4), (IMAGE_WITHOUT_SCHEDULER, 5)] {
             world.apply_ok(create_image_command(name, number));
@@ -299,8 +300,20 @@ impl Simulation {
 
     /// Compares a cluster that is called ready with the model (invariant: Ready means verified).
     pub fn check_guest(&self) -> Result<(), String> {
+        if self.holders_behind_balancer().len() != self.guest_cluster()?.spec.control_plane.count as usize {
+            return Err(format!("the load balancer does not select each API server: {:?}", self.status()));
+        }
         let difference = self.port.model().check_against(self.guest_cluster()?);
         difference.map_err(|difference| format!("{difference}: {:?}", self.status()))
+    }
+
+    /// For each API server that the load balancer selects, the number of accounts whose kubeconfigs it accepts.
+    pub fn holders_behind_balancer(&self) -> Vec<usize> {
+        let model = self.port.model();
+        let selected =
+            self.state.vms.values().filter(|vm| !vm.meta.is_deleting() && vm.meta.labels.contains_key(ROLE_LABEL));
+        let served = selected.filter_map(|vm| model.served_by(model.machines.get(&vm.uid())?));
+        served.map(|cluster| model.clusters[cluster].holders.len()).collect()
     }
 
     fn tick(&mut self) -> Result<(), String> {
