@@ -12,6 +12,11 @@ iothread_of() { virsh qemu-monitor-command "$(domain_of "$1")" '{"execute": "que
 vcpus_of() { vm_field "$1" '.status.placement.vcpus | map(tostring) | join(" ")'; }
 topology_of() { virsh dumpxml "$(domain_of "$1")" | grep -o "cores='[0-9]*' threads='[0-9]*'"; }
 ticks_of() { sed 's/.*) //' "/proc/$1/stat" | awk '{ print $12 + $13 }'; }
+# Prints CPU thread, process and name of each thread that runs now, without those of the kernel. Debian 12 has no ps.
+running_threads() {
+    { grep -s '' /proc/[0-9]*/task/*/stat || true; } |
+        awk '{ split($0, path, "/"); name = $2; sub(/.*\) /, "") } $1 == "R" && $21 > 0 { print $37, path[3], name }'
+}
 create_high() { berth vm create "$1" --image idle --performance high "${@:2}"; }
 # boot_sector NAME CODE: an image that runs two bytes of machine code.
 boot_sector() {
@@ -74,12 +79,16 @@ for vm in first second; do
 done
 mkdir /srv/vault
 berth pool create vault --kind backup-directory --path /srv/vault
+service=$(systemctl show --value --property MainPID busy)
+guests=" $(qemu_of first) $(qemu_of second) "
 berth backup create nightly --vm first --pool vault &
 backup=$!
 while kill -0 "$backup" 2> /dev/null; do
-    # Threads of the kernel have no program, and QEMU's are checked above.
-    expect 'work on dedicated threads' '' \
-        "$(ps -eLo psr=,stat=,vsz=,exe= | awk '$1 > 1 && $2 ~ /R/ && $3 > 0 && $4 !~ /qemu-system/')"
+    running=$(running_threads)
+    # An empty list would pass too.
+    grep "^[01] $service " <<< "$running"
+    # The threads of QEMU are checked above.
+    expect 'work on dedicated threads' '' "$(awk -v guests="$guests" '$1 > 1 && !index(guests, " " $2 " ")' <<< "$running")"
     sleep 1
 done
 wait "$backup"
