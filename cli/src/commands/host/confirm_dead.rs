@@ -10,6 +10,7 @@ use super::{service_client, update};
 use crate::args::common::ObjectArgs;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
+use crate::render;
 
 fn warning(name: &str) -> String {
     format!(
@@ -59,10 +60,12 @@ pub(in crate::commands) async fn run(
     let view = ConfirmedDeadView { host: host.name, evicted: answer.evicted, revision: answer.revision };
     session.print(&view, |_| {
         format!(
-            "host {} is confirmed dead; its {} placements are ended, and its VMs are placed elsewhere if possible\n\
+            "host {} is confirmed dead, and has lost {}\n\
+             its VMs start elsewhere if possible, unless their run strategy is Once or Manual\n\
              'berth vm explain NAME' shows why a VM gets no host, such as because of a volume on the dead host\n\
              if the host returns, it stops these VMs before it starts any other\n",
-            view.host, view.evicted
+            view.host,
+            render::counted(view.evicted as usize, "VM")
         )
     })?;
     Ok(ExitStatus::Ok)

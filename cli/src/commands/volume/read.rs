@@ -29,7 +29,7 @@ pub(super) async fn list(
         session.printer.print_note(&if boot_disks {
             format!("there are no boot disks in {place}")
         } else {
-            format!("there are no volumes in {place}; create one with 'berth volume create'")
+            format!("there are no volumes in {place}; create one with 'berth volume create', or list --boot-disks")
         });
     }
     retain_selected(&mut session, &filter, &mut list.items, |object| &object.metadata)?;

@@ -109,6 +109,15 @@ pub(super) fn choose(
     Err(reasons.join("; "))
 }
 
+/// What a VM waits for after its owner was told.
+pub(super) fn wait_for_owner(view: &Cluster) -> String {
+    let otherwise = match view.mobility_spec().migrate_external_after {
+        Some(wait) => format!("the drain migrates it when it has lasted {} s", wait.0 / 1000),
+        None => "with 'berth migration settings --migrate-external-after 5m', drains do that".into(),
+    };
+    format!("its owner must stop, delete or migrate it; {otherwise}")
+}
+
 /// The next host of a stopped VM with shared disks.
 pub(super) fn target_of_stopped(
     view: &Cluster,

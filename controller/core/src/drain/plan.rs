@@ -34,6 +34,9 @@ pub fn plan(current: &Cluster, host: &Host, voters: &[Voter]) -> DrainPlan {
             None => choice::choose(view, &mut planner, vm, &entry),
         };
         let (evacuation, target, reason) = match choice {
+            Ok(Choice { evacuation: Evacuation::TellOwner, .. }) => {
+                (Some(Evacuation::TellOwner), None, choice::wait_for_owner(view))
+            }
             Ok(Choice { evacuation, target, reason }) => (Some(evacuation), target, reason),
             Err(reason) => (None, None, reason),
         };

@@ -288,13 +288,7 @@ impl<'a> Round<'a> {
             Evacuation::ColdMove | Evacuation::Stop => {
                 choice::pending_change(self.view, host, vm).unwrap_or_else(|| "it is shutting down".into())
             }
-            Evacuation::TellOwner => {
-                let otherwise = match self.view.mobility_spec().migrate_external_after {
-                    Some(wait) => format!("the drain migrates it when it has lasted {} s", wait.0 / 1000),
-                    None => "with 'berth migration settings --migrate-external-after 5m', drains do that".into(),
-                };
-                format!("its owner must stop, delete or migrate it; {otherwise}")
-            }
+            Evacuation::TellOwner => choice::wait_for_owner(self.view),
         }
     }
 

@@ -42,6 +42,14 @@ fn plan_shows_way_target_and_reason_of_each_vm() {
 }
 
 #[test]
+fn plan_says_what_follows_when_an_owner_does_not_answer() {
+    let mut rig = Rig::with_hosts(2);
+    rig.add_vm(1, 1, EvictionStrategy::External);
+    let plan = plan_of(&rig, &[]);
+    assert!(plan.vms[0].reason.contains("--migrate-external-after"), "{plan:?}");
+}
+
+#[test]
 fn plan_gives_free_capacity_only_once() {
     let mut rig = Rig::with_hosts(2);
     for number in [1, 2] {
