@@ -31,7 +31,7 @@ pub fn run_on_server(image: &str, script: &str, files: &[PathBuf]) {
 }
 
 /// Like [`run_on_server`] with two NUMA nodes of 3 GiB and two threads in each core. The first node has the threads 0 to 3,
-/// the second 4 and 5.
+/// the second 4 and 5, and a hugepage of 1 GiB.
 ///
 /// # Panics
 /// When the server does not boot, or the script fails.
@@ -42,7 +42,12 @@ pub fn run_on_numa_server(image: &str, script: &str, files: &[PathBuf]) {
         -cpu max,la57=off,family=23,model=1,topoext=on,x-force-features=on
         -object memory-backend-ram,id=first,size=3G -numa node,memdev=first,cpus=0-3
         -object memory-backend-ram,id=second,size=3G -numa node,memdev=second,cpus=4-5";
-    boot_and_run(&machine::image(image), script, files, |qemu| qemu.args(NODES.split_whitespace()));
+    /// Later, the kernel's own memory may lie in each whole GiB of the node.
+    const EARLY_PAGE: &str = "type=11,value=io.systemd.credential:\
+        tmpfiles.extra=w /sys/devices/system/node/node1/hugepages/hugepages-1048576kB/nr_hugepages - - - - 1";
+    boot_and_run(&machine::image(image), script, files, |qemu| {
+        qemu.args(NODES.split_whitespace()).args(["-smbios", EARLY_PAGE])
+    });
 }
 
 /// Like [`run_on_server`] for two servers at once. A cable connects them at their NICs `52:54:00:00:01:01` and `…:02`.

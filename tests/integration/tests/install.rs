@@ -157,7 +157,6 @@ fn check_guarantees_on(image: &str) {
     let commands = first_cluster();
     let script = [
         PREPARATION,
-        "echo 1 > /sys/devices/system/node/node1/hugepages/hugepages-1048576kB/nr_hugepages\n",
         &commands[0],
         "mv /usr/bin/berth-hostd new-hostd\ninstall /given/berth-hostd /usr/bin\n",
         &commands[1..4].concat(),
