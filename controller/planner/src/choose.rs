@@ -163,7 +163,7 @@ const fn tie_break_values(mode: TieBreaker, vms: u32, must_fetch_image: bool, le
     }
 }
 
-/// The best row for a VM, and what the VM gets there; none if no host fits.
+/// The best row for a VM, or that of the host to which it was moved, and what the VM gets there; none if no host fits.
 ///
 /// Hosts are evaluated until none of the remaining ones could be better than the best one so far. The emptiest come
 /// first, so few are evaluated if the VM has no preferences.
@@ -175,6 +175,12 @@ pub(crate) fn choose_host(
 ) -> Option<(usize, Allocation, Candidate)> {
     if index.view.unfenced_reason(vm.uid()).is_some() {
         return None;
+    }
+    let moved_to = index.view.next_host_of(vm).and_then(|host| index.row(host)).filter(|row| !index.is_excluded(*row));
+    if let Some(row) = moved_to
+        && let Ok((allocation, candidate)) = evaluate_host(index, vm, prepared, row)
+    {
+        return Some((row, allocation, candidate));
     }
     let mut search = HostSearch::new(index, vm, prepared, mode)?;
     let mut unvisited = index.emptiest_first().peekable();

@@ -13,7 +13,7 @@ use berth_model::placement::{RuleStrength, Selector, Spread, TopologyKey, VmAffi
 use berth_model::vm::Vm;
 
 use crate::index::{AntiAffinityTerm, NO_DOMAIN, PlannerIndex};
-use crate::migration::companions::may_go_first;
+use crate::migration::companions::{cannot_turn_back, may_go_first};
 use crate::refusal::Refusal;
 
 /// A rule with its counts.
@@ -93,8 +93,10 @@ impl RuleCosts {
             rules.push(if *anti {
                 Rule::AntiAffinity { counter, strength: *strength }
             } else {
-                let first = index.counter_at(counter).total == 0 && vms.matches(&vm.meta.labels)
-                    || is_leaving && may_go_first(&index.view, vm, rule) && are_all_on_cordoned_hosts(index, counter);
+                let goes_ahead = is_leaving
+                    && may_go_first(&index.view, vm, rule)
+                    && (are_all_on_cordoned_hosts(index, counter) || cannot_turn_back(&index.view, vm));
+                let first = index.counter_at(counter).total == 0 && vms.matches(&vm.meta.labels) || goes_ahead;
                 Rule::Affinity { counter, is_first: first, strength: *strength }
             });
         }

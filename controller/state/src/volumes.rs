@@ -193,6 +193,11 @@ impl Cluster {
         self.stale_writer_of(volume, None).filter(|host| !(self.has_volumes_like_claims() && is_known_to_be_off(host)))
     }
 
+    /// The host to which a cold move has brought a VM that is not placed yet.
+    pub fn next_host_of(&self, vm: &Vm) -> Option<HostUid> {
+        self.volumes.get(&VolumeUid(vm.meta.uid)).filter(|_| vm.assignment.is_none())?.storage.next_host
+    }
+
     /// Why a VM cannot have its disks on a host.
     pub fn volume_obstacle(&self, vm: &Vm, host: &Host) -> Option<VolumeObstacle> {
         let (boot_disk, local) = (VolumeUid(vm.meta.uid), &Pool::local().meta.name);
@@ -235,9 +240,9 @@ impl Cluster {
             let other_host = self.hosts.get(&other_host).map(|host| host.meta.name.clone());
             return Some(VolumeObstacle::OnOtherHost { volume: label(), host: other_host });
         }
-        if let Some(next) =
-            volume.storage.next_host.filter(|next| *next != host.uid()).and_then(|next| self.hosts.get(&next))
-        {
+        // From that version on the planner only prefers it, because it may have died or been filled since the move.
+        let next_host = volume.storage.next_host.filter(|next| *next != host.uid() && !self.has_claims());
+        if let Some(next) = next_host.and_then(|next| self.hosts.get(&next)) {
             return Some(VolumeObstacle::MovedTo { host: next.meta.name.clone() });
         }
         match self.stale_writer_of(volume, Some(vm)) {

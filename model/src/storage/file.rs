@@ -103,7 +103,7 @@ pub struct VolumeStorage {
     pub provenance: Option<Provenance>,
     /// Of a boot disk: whether it stays as a volume when its VM is deleted.
     pub is_retained: bool,
-    /// Of a boot disk: the host to which its VM was moved, until the VM is placed there.
+    /// Of a boot disk: the host to which its VM was moved, until the VM is placed.
     pub next_host: Option<HostUid>,
     pub role: VolumeRole,
 }

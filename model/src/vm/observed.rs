@@ -103,3 +103,12 @@ pub struct Observed {
     /// Whether the program of its QEMU was replaced since its start.
     pub has_old_qemu: bool,
 }
+
+impl Observed {
+    /// The reason in `trouble` while a job has the VM's disks.
+    pub const JOB_REASON: &str = "StorageJob";
+
+    pub fn waits_for_job(&self) -> bool {
+        self.trouble.as_ref().is_some_and(|(reason, _)| reason == Self::JOB_REASON)
+    }
+}

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use berth_model::HostUid;
 use berth_model::mobility::DrainState;
 use berth_model::placement::{RuleStrength, TopologyKey, VmAffinity};
 use berth_model::vm::Vm;
-use berth_model::{HostUid, VolumeUid};
 use berth_state::Cluster;
 
 pub(crate) fn ties_to_host(rule: &VmAffinity) -> bool {
@@ -49,8 +49,7 @@ pub(crate) fn may_go_first(view: &Cluster, vm: &Vm, rule: &VmAffinity) -> bool {
         return false;
     }
     if vm.assignment.is_none() {
-        // A cold move has chosen its next host.
-        return view.volumes.get(&VolumeUid(vm.meta.uid)).is_some_and(|disk| disk.storage.next_host.is_some());
+        return view.next_host_of(vm).is_some();
     }
     let Some(host) = drained_host(view, vm) else { return false };
     let is_named = |other: &&Arc<Vm>| {
@@ -58,6 +57,12 @@ pub(crate) fn may_go_first(view: &Cluster, vm: &Vm, rule: &VmAffinity) -> bool {
     };
     let mut named = view.vms_on(host).filter(is_named).peekable();
     (named.peek().is_some() || rule.vms.matches(&vm.meta.labels)) && named.all(|other| needs(other, vm))
+}
+
+/// Whether a cold move has taken local disks of this VM along. It could not run at all if it had to wait for companions that
+/// no longer come.
+pub(crate) fn cannot_turn_back(view: &Cluster, vm: &Vm) -> bool {
+    view.next_host_of(vm).is_some() && view.stored_volumes_of(vm).any(|volume| volume.host.is_some())
 }
 
 /// Whether a VM can leave only after another one, which nothing would pull after it.

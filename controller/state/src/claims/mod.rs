@@ -235,7 +235,14 @@ fn operation_of_vm(vm: &Vm) -> Option<Operation> {
     let Some(observed) = observed.filter(|observed| observed.restart_count >= vm.restart_count) else {
         return Some(Operation::Start);
     };
-    match observed.state {
+    // A job may begin after the host has prepared the domain, and before it starts it.
+    let state = match observed.state {
+        DomainState::Starting if observed.waits_for_job() => {
+            DomainState::Stopped(observed.last_end.as_ref().map_or(StopReason::NeverStarted, |end| end.reason))
+        }
+        state => state,
+    };
+    match state {
         DomainState::Running | DomainState::Paused | DomainState::Starting | DomainState::Stopping => None,
         // Otherwise nobody could back up a guest that crashes at every start.
         _ if observed.failures > 1 => Some(Operation::Start),

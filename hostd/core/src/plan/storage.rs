@@ -3,6 +3,7 @@
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::session::DesiredVm;
 use berth_model::storage::{DiskLocation, Pool, VmStorage};
+use berth_model::vm::Observed;
 use berth_model::volume::{Disk, VolumeSource};
 use berth_model::{Name, VmUid, VolumeUid};
 
@@ -29,7 +30,7 @@ impl VmContext<'_> {
                 ),
             )),
             Some(VmStorage { job: Some(job), .. }) => {
-                Err(("StorageJob", format!("{action} when storage job {job} has ended")))
+                Err((Observed::JOB_REASON, format!("{action} when storage job {job} has ended")))
             }
             Some(VmStorage { locations, job: None }) => Ok(locations),
         }

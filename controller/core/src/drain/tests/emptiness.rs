@@ -1,8 +1,10 @@
 //! Drained means that the machine can be switched off.
 
 use berth_model::host::Host;
+use berth_model::placement::{RuleStrength, TopologyKey, VmAffinity};
 use berth_model::vm::VmPhase;
 use berth_state::storage::SnapshotSource;
+use berth_state::testing::network::{app, set_app};
 use berth_state::testing::report_condition_command;
 use berth_state::testing::storage::create_snapshot;
 
@@ -17,6 +19,14 @@ fn stopped_vm_on_drained_host(hosts: u32) -> (Rig, VmUid) {
     rig.lead();
     assert!(rig.world.cluster.is_drained(host_uid(1)));
     (rig, vm)
+}
+
+/// Of a VM that must share its host with the VMs of the app `pair`.
+fn tied_spec() -> VmSpec {
+    let mut spec = vm_spec(1, Bytes::mib(128));
+    let (strength, topology_key) = (RuleStrength::Required, TopologyKey::Host);
+    spec.rules.affinity.push(VmAffinity { anti: false, strength, topology_key, vms: app("pair") });
+    spec
 }
 
 fn start(rig: &mut Rig, vm: VmUid) {
@@ -86,14 +96,8 @@ fn later_cordon_does_not_revive_a_drain() {
 
 #[test]
 fn vm_with_a_rule_follows_the_one_that_has_only_its_label() {
-    use berth_model::placement::{RuleStrength, TopologyKey, VmAffinity};
-    use berth_state::testing::network::{app, set_app};
-
     let mut rig = Rig::with_hosts(3);
-    let mut spec = vm_spec(1, Bytes::mib(128));
-    let (strength, topology_key) = (RuleStrength::Required, TopologyKey::Host);
-    spec.rules.affinity.push(VmAffinity { anti: false, strength, topology_key, vms: app("pair") });
-    let (follower, first) = (rig.world.add_running_vm(1, spec, 1), rig.add_vm(2, 1, EvictionStrategy::Migrate));
+    let (follower, first) = (rig.world.add_running_vm(1, tied_spec(), 1), rig.add_vm(2, 1, EvictionStrategy::Migrate));
     for body in [set_app(follower, "pair"), set_app(first, "pair"), start_drain(1)] {
         rig.world.apply_ok(body);
     }
@@ -103,4 +107,24 @@ fn vm_with_a_rule_follows_the_one_that_has_only_its_label() {
         rig.complete_migration(vm);
     }
     assert_eq!(rig.host_of(first), rig.host_of(follower));
+}
+
+#[test]
+fn moved_vm_with_local_disk_runs_without_its_companion() {
+    let mut rig = Rig::with_hosts(2);
+    let mobility = VmMobility { eviction: EvictionStrategy::Restart, ..VmMobility::default() };
+    let pair = [1, 2].map(|number| rig.world.add_running_vm(number, VmSpec { mobility, ..tied_spec() }, 1));
+    for body in [set_app(pair[0], "pair"), set_app(pair[1], "pair"), start_drain(1)] {
+        rig.world.apply_ok(body);
+    }
+    rig.lead();
+    let first = pair.into_iter().find(|vm| stays_down(rig.world.current_vm(*vm))).unwrap();
+    rig.report_stopped(first);
+    rig.lead();
+    rig.world.finish_jobs(true);
+    let patch = Box::new(HostPatch { cordoned: Some(false), ..HostPatch::default() });
+    rig.world.apply_ok(Body::UpdateHost { host: host_uid(1), patch, expect: Precondition::default() });
+    rig.world.finish_evictions(1);
+    rig.place_pending_vms();
+    assert!(rig.host_of(first) == 2 && !stays_down(rig.world.current_vm(first)));
 }

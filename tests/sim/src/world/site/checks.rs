@@ -155,10 +155,7 @@ impl World {
             }
             None => {
                 let disk = state.volumes.get(&VolumeUid(vm.meta.uid));
-                let bound = disk
-                    .and_then(|disk| disk.host.or(disk.storage.next_host))
-                    .into_iter()
-                    .chain(Self::host_of_companion(state, vm));
+                let bound = disk.and_then(|disk| disk.host).into_iter().chain(Self::host_of_companion(state, vm));
                 self.has_room(state) && bound.into_iter().all(|host| self.takes_vms(state, host))
             }
         };
