@@ -8,5 +8,5 @@ while :; do
         echo "synced $next $boot." | tee /run/last-record
         next=$((next + 1))
     fi
-    usleep 500000
+    usleep "${pause:-500000}"
 done &

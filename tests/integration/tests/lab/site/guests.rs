@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use nix::sched::{CloneFlags, setns};
 
 const SECTOR_SIZE: usize = 512;
-const INTERVAL: Duration = Duration::from_millis(400);
+const INTERVAL: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One that the guest has called synced.

@@ -86,7 +86,9 @@ impl Site {
         let [first, last] = [200, 209].map(|last| outside_address(&world, last));
         berth(&world, &format!("address pool create outside --range {first}-{last}")).await;
         let user_data = scratch.join("user-data");
-        std::fs::write(&user_data, format!("{RECORDS_SCRIPT}nc -ll -p 80 -e cat /run/last-record &\n")).unwrap();
+        // With the usual pause, five emulated guests keep a whole core busy.
+        let script = format!("#!/bin/sh\npause=1200000\n{RECORDS_SCRIPT}nc -ll -p 80 -e cat /run/last-record &\n");
+        std::fs::write(&user_data, script).unwrap();
         let mut guests = Vec::new();
         for (name, class, options) in GUESTS {
             berth(&world, &format!("volume create {name} --size 16MiB --class {class}")).await;
