@@ -70,6 +70,16 @@ impl LibvirtBackend {
         }
     }
 
+    /// The disks of the VM's present or last run on this host.
+    pub fn last_disks(&self, vm: VmUid) -> Result<Vec<LiveDisk>, BackendError> {
+        let (link, cluster) = (self.block_connection.clone(), self.options().cluster);
+        let operation = format!("listing the disks of VM {vm}");
+        self.block_connection.call(CALL_TIMEOUT, move |connection| {
+            let Some(found) = find_domain(connection, &link, cluster, vm, &operation)? else { return Ok(Vec::new()) };
+            read_disks(&found.domain).map_err(|error| error.into_backend_error(&link, &operation))
+        })
+    }
+
     /// Whether a failed request has paused the guest. Needs no answer of its QEMU.
     pub fn is_paused_by_disk(&self, vm: VmUid) -> Result<bool, BackendError> {
         self.run_on_disks(vm, "reading the state of", is_paused_by_disk)

@@ -103,9 +103,12 @@ impl Tasks {
     /// Opens a disk of this host for reading: creates it if this is its first use, and verifies it if it has a checksum.
     pub(super) fn open_source(&self, entry: &Entry, location: &DiskLocation, needs_checksum: bool) -> Result<Disk> {
         let disk = self.storage.disk_with_image(location)?;
-        if disk.is_uncreated()? {
+        // Other tasks name no VM, but a boot disk has its UID.
+        let vm = if let Work::Copy { vm: Some(vm), .. } = entry.task().work { vm } else { VmUid(location.file.id) };
+        if self.storage.is_new(vm, &disk)? {
             disk.fill(&entry.monitor)?;
         }
+        disk.mark_used();
         let is_verified = record::verify(&disk, || Ok(disk.checksum(&entry.monitor)?))?;
         // The record of a LUN is on the host that wrote it.
         require!(

@@ -141,8 +141,10 @@ impl HostStorage {
     pub(crate) fn prepare_boot_disk(&self, domain: &DomainSpec) -> Result<(VolumeFile, SpareSlots), StorageError> {
         let vm = domain.metadata.vm;
         let location = locate(VolumeUid(vm.0), domain.boot_image(), domain.disk_size, &domain.locations);
-        let spare_slots = firmware::spare_slots(&self.disk(&location)?)?;
-        let disk = self.prepare(&domain.metadata, VolumeUid(vm.0), &location)?;
+        let disk = self.disk_with_image(&location)?;
+        let is_new = self.is_new(vm, &disk)?;
+        let spare_slots = firmware::spare_slots(&disk)?;
+        self.prepare(&domain.metadata, VolumeUid(vm.0), &disk, is_new)?;
         self.install_firmware(vm, domain.metadata.stamp, &disk)?;
         moved::unmark_vm_leaving(self.pools.local().directory(), vm)?;
         Ok((self.volume_file(&disk)?, spare_slots))
@@ -166,7 +168,9 @@ impl HostStorage {
             VolumeSource::Image(image) => Some(image.sha256),
         };
         let location = locate(volume.volume, image, volume.spec.size, locations);
-        self.volume_file(&self.prepare(user, volume.volume, &location)?)
+        let disk = self.disk_with_image(&location)?;
+        self.prepare(user, volume.volume, &disk, self.is_new(user.vm, &disk)?)?;
+        self.volume_file(&disk)
     }
 
     /// Grows the device of an attached volume. QEMU grows files and RBD images itself.
@@ -176,26 +180,38 @@ impl HostStorage {
         if kind.has_overlays() || matches!(kind, PoolKind::Rbd(_)) { Ok(()) } else { self.disk(&location)?.grow() }
     }
 
-    fn prepare(&self, user: &DomainMetadata, volume: VolumeUid, location: &DiskLocation) -> Result<Disk, StorageError> {
-        let disk = self.disk_with_image(location)?;
-        // The marker of the last use is in the built-in pool, whichever pool the controllers name.
-        let markers = self.pools.local().directory();
-        let is_new = disk.is_uncreated()?;
+    fn prepare(&self, user: &DomainMetadata, volume: VolumeUid, disk: &Disk, is_new: bool) -> Result<(), StorageError> {
         if is_new {
-            moved::check_not_moved(markers, &location.file)?;
             disk.fill(&self.daemon)?;
         }
-        if let Err(error) = search::describe_replacement(&disk, volume, user.stamp) {
+        disk.mark_used();
+        if let Err(error) = search::describe_replacement(disk, volume, user.stamp) {
             tracing::warn!(%volume, %error, "a restored cluster would not find this disk; the next start tries again");
         }
-        self.take_over(user.vm, user.stamp, &disk)?;
+        self.take_over(user.vm, user.stamp, disk)?;
         if !is_new {
             disk.grow()?;
         }
-        if location.pool.kind != PoolKind::Local || location.file.id != volume.0 {
-            moved::mark_moved(markers, volume.0, Some(&location.file));
+        let DiskLocation { pool, file } = &disk.location;
+        if pool.kind != PoolKind::Local || file.id != volume.0 {
+            moved::mark_moved(self.pools.local().directory(), volume.0, Some(file));
         }
-        Ok(disk)
+        Ok(())
+    }
+
+    /// Whether a disk must be created. Fails for one that has moved or disappeared (invariant: A missing disk is not replaced).
+    fn is_new(&self, vm: VmUid, disk: &Disk) -> Result<bool, StorageError> {
+        if !disk.is_uncreated()? {
+            return Ok(false);
+        }
+        // The marker of the last use is in the built-in pool, whichever pool the controllers name.
+        moved::check_not_moved(self.pools.local().directory(), &disk.location.file)?;
+        // A disk has no note of its use if it is from release 0.3, or if its whole directory is lost or not mounted.
+        let earlier_disks = self.libvirt.last_disks(vm).map_err(StorageError::Hypervisor)?;
+        if earlier_disks.iter().any(|earlier| earlier.path == disk.path) {
+            return Err(StorageError::DiskMissing(disk.path.clone()));
+        }
+        Ok(true)
     }
 
     fn disk(&self, location: &DiskLocation) -> Result<Disk, StorageError> {

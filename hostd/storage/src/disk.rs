@@ -99,7 +99,24 @@ impl Disk {
             false if self.read_sidecar(Sidecar::Clients)?.is_some() => {
                 Err(StorageError::DiskMissing(self.path.clone()))
             }
-            false => moved::check_not_moved(self.pool.notes(), &self.location.file).map(|()| true),
+            false => {
+                moved::check_not_moved(self.pool.notes(), &self.location.file)?;
+                if self.read_sidecar(Sidecar::Used)?.is_some() {
+                    return Err(StorageError::DiskMissing(self.path.clone()));
+                }
+                Ok(true)
+            }
+        }
+    }
+
+    /// Keeps it from being created again if it disappears (invariant: A missing disk is not replaced).
+    pub fn mark_used(&self) {
+        if !self.location.file.is_created_on_use || matches!(self.read_sidecar(Sidecar::Used), Ok(Some(_))) {
+            return;
+        }
+        // Not an error, because a full pool must not prevent a backup.
+        if let Err(error) = self.write_sidecar(Sidecar::Used, b"") {
+            tracing::warn!(disk = %self.path.display(), %error, "cannot note that a disk is in use");
         }
     }
 

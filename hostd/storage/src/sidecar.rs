@@ -18,6 +18,8 @@ pub enum Sidecar {
     Owner,
     /// In Ceph: the clients through which a guest uses the disk.
     Clients,
+    /// Says that a disk which is created at its first use has had that use.
+    Used,
 }
 
 impl Sidecar {
@@ -27,6 +29,7 @@ impl Sidecar {
             Self::Firmware => ".firmware",
             Self::Owner => ".owner",
             Self::Clients => ".clients",
+            Self::Used => ".used",
         }
     }
 
@@ -42,7 +45,7 @@ impl Sidecar {
     /// Removes the scratch file and the sidecars of a disk, except [`Self::Owner`].
     pub(crate) fn remove_all(dir: &dyn Notes, disk: Uid) -> Result<(), StorageError> {
         dir.remove(&scratch_name(disk))?;
-        [Self::Record, Self::Firmware, Self::Clients]
+        [Self::Record, Self::Firmware, Self::Clients, Self::Used]
             .into_iter()
             .try_for_each(|sidecar| dir.remove(&sidecar.name(disk)))
     }

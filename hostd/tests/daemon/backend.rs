@@ -136,6 +136,19 @@ fn prepared_files_exist_until_removed() {
 }
 
 #[test]
+fn disk_that_has_disappeared_is_not_created_again() {
+    let root = tempfile::tempdir().unwrap();
+    let dirs = create_dirs(root.path());
+    let backend = open_backend(&dirs);
+    let prepare = Step::Prepare(domain(put_image(&dirs.images)));
+    backend.execute(&prepare).unwrap();
+    fs::remove_file(dirs.volumes.join("vm1.qcow2")).unwrap();
+    assert_eq!(failure_reason(backend.execute(&prepare)), "DiskMissing");
+    backend.execute(&Step::Remove { vm: "vm1".parse().unwrap(), with_disk: true }).unwrap();
+    backend.execute(&prepare).unwrap();
+}
+
+#[test]
 fn missing_or_altered_image_is_rejected() {
     let root = tempfile::tempdir().unwrap();
     let dirs = create_dirs(root.path());
