@@ -155,6 +155,7 @@ fn stranded_table(stranded: &[StrandedVmView], max_rows: usize, style: Style) ->
     ranked.sort_by_key(|(_, vm)| (&vm.project, &vm.name));
     let mut table = Table::new(["VM", "HOST", "REASON"]);
     for (_, StrandedVmView { project, name, host, reason }) in ranked {
+        let host = if host.is_empty() { "-" } else { host };
         table.add_row([Cell::plain(format!("{project}/{name}")), Cell::plain(host), Cell::plain(reason)]);
     }
     table.render(style.colour) + &omitted_rows(stranded.len(), max_rows, "VMs")

@@ -161,6 +161,8 @@ fn stopped_phase_and_message(vm: &Vm, observed: &Observed, reason: StopReason, p
         {
             match &observed.trouble {
                 None => (VmPhase::Starting, problem),
+                // That is about the last run.
+                Some((reason, _)) if reason == "PoweredOff" => (VmPhase::Starting, String::new()),
                 Some((reason, sentence)) if NORMAL_WAITS.contains(&reason.as_str()) => {
                     (VmPhase::Starting, sentence.clone())
                 }

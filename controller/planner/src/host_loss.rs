@@ -106,7 +106,9 @@ fn simulate_loss(
     vms.retain(|vm| !vm.meta.is_deleting());
     vms.sort_by_key(|vm| Reverse((vm.spec.rules.priority, vm.spec.cpus, vm.spec.memory, Reverse(vm.uid()))));
     for vm in &vms {
-        let prepared = PreparedVm::of(index, vm);
+        // Only affinities treat a VM without a host differently, which saves a copy of the others.
+        let evicted = (!vm.spec.rules.affinity.is_empty()).then(|| Vm { assignment: None, ..Vm::clone(vm) });
+        let prepared = PreparedVm::of(index, evicted.as_ref().unwrap_or(vm));
         let chosen = choose_host(index, vm, &prepared, TieBreaker::FewestVms)
             .map(|(row, allocation, _)| (row, allocation.resources));
         emit(index, vm, &prepared, chosen.as_ref().map(|(row, _)| *row));

@@ -31,7 +31,7 @@ impl Collector for FailoverCollector {
         for (name, help, value) in [
             ("berth_failover_enabled", "1 if failover is enabled, also while it is suspended", is_enabled.into()),
             ("berth_failover_suspended", "1 while failover is suspended", is_suspended.into()),
-            ("berth_failover_protected_vms", "Protected VMs that have a host and should run", protected_vms),
+            ("berth_failover_protected_vms", "Protected VMs that should run", protected_vms),
             ("berth_failover_unrecoverable_vms", "Protected VMs that would stay with a dead host", unrecoverable_vms),
             ("berth_failover_failed_bmcs", "BMCs whose last check has failed", failed_bmcs),
         ] {

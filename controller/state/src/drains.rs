@@ -322,7 +322,8 @@ impl Cluster {
                 drain.evacuated = drain.evacuated.saturating_add(1);
                 continue;
             };
-            let must_start = self.follow_evacuation(&mut entry, vm, is_running || self.moves_starting_vms(stored));
+            let goes_on = (is_running || self.moves_starting_vms(stored)) && !self.has_failed_over(&entry, vm, stored);
+            let must_start = self.follow_evacuation(&mut entry, vm, goes_on);
             if must_start {
                 vms_to_start.push(entry.vm);
             }
@@ -345,6 +346,12 @@ impl Cluster {
             (drain.state, drain.state_since) = (DrainState::Expired, now);
         }
         DrainReview { drain, vms_to_start }
+    }
+
+    /// Whether a VM has got another host while it shut down for its cold move.
+    fn has_failed_over(&self, entry: &DrainedVm, vm: &Vm, drain: &Drain) -> bool {
+        let is_elsewhere = vm.assignment.as_ref().is_some_and(|assignment| assignment.host != drain.host);
+        self.has_claims() && entry.is_stopped_by_drain && is_elsewhere
     }
 
     fn wait_of_empty_host(&self, drain: &Drain) -> String {

@@ -118,7 +118,7 @@ pub struct FailoverStatusView {
     /// Controllers with a vote.
     pub voters: u32,
     pub reserve: Vec<ReservedResourceView>,
-    /// Those that have a host and should run.
+    /// Those that should run.
     pub protected_vms: u32,
     /// Those that would not come back.
     pub stranded: Vec<StrandedVmView>,

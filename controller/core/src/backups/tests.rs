@@ -326,6 +326,18 @@ fn last_backup_of_a_lost_disk_stays() {
 }
 
 #[test]
+fn backup_that_died_with_its_host_is_made_up_soon() {
+    let (mut world, mut scheduler) = (world_with_schedule(daily_schedule(), &[1]), Scheduler::default());
+    world.apply_ok(scheduler.plan(&world.cluster, world.now, &fresh_uid).remove(0));
+    world.confirm_dead(1);
+    world.assign(vm_uid(1), host_uid(2), [1], 0);
+    world.report_vm_state(2, vm_uid(1), berth_model::vm::DomainState::Running);
+    assert_eq!(scheduler.plan(&world.cluster, world.now, &fresh_uid), []);
+    world.pass_time(Millis::seconds(31));
+    assert_eq!(scheduler.plan(&world.cluster, world.now, &fresh_uid).len(), 1);
+}
+
+#[test]
 fn backup_gives_way_only_to_a_command_that_can_succeed() {
     let mut world = world_with_schedule(daily_schedule(), &[1]);
     look(&mut world);

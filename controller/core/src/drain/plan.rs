@@ -42,7 +42,7 @@ pub fn plan(current: &Cluster, host: &Host, voters: &[Voter]) -> DrainPlan {
         };
         let duration = match evacuation {
             Some(Evacuation::LiveMigration | Evacuation::PausedCopy) => estimator.duration(vm),
-            Some(Evacuation::ColdMove) => Millis(vm.spec.grace.0.saturating_add(estimator.duration(vm).0)),
+            Some(Evacuation::ColdMove) => estimator.cold_duration(vm),
             Some(Evacuation::Stop) => vm.spec.grace,
             Some(Evacuation::TellOwner) | None => Millis(0),
         };

@@ -1,6 +1,7 @@
 //! Drains from start to end, with the real state and planner. The tests play the hosts.
 
 mod emptiness;
+mod failovers;
 mod plans;
 
 use std::cell::Cell;

@@ -8,15 +8,16 @@ use std::sync::Arc;
 
 use berth_model::failover::Protection;
 use berth_model::host::Host;
-use berth_model::vm::{RunStrategy, Vm};
+use berth_model::vm::Vm;
 use berth_model::volume::Volume;
 use berth_model::{HostUid, Name, Timestamp, VmUid, VolumeUid};
 use berth_planner::{PlannerIndex, Refusal};
 use berth_state::Cluster;
 use berth_state::failover::FenceObstacle;
 
-use super::protection::{self, NotProtected};
+use super::protection::{self, NotProtected, should_come_back};
 use crate::drain::{Voter, majority_warning};
+use crate::status::pending_message;
 
 /// Why a VM would not come back.
 #[derive(Clone, Debug)]
@@ -26,6 +27,8 @@ pub enum Stranding {
     NoMajority,
     /// With the reasons of the first hosts.
     NoHost(Vec<(Name, Refusal)>),
+    /// It has no host now, for this reason.
+    Down(String),
 }
 
 impl fmt::Display for Stranding {
@@ -33,6 +36,7 @@ impl fmt::Display for Stranding {
         match self {
             Self::NotProtected(cause) => cause.fmt(f),
             Self::NotFenced(obstacle) => obstacle.fmt(f),
+            Self::Down(reason) => write!(f, "it is down now: {reason}"),
             Self::NoMajority => {
                 f.write_str("the machine of its host is a controller, without which the others have no majority")
             }
@@ -41,15 +45,6 @@ impl fmt::Display for Stranding {
             }
         }
     }
-}
-
-/// Whether the status of failover and the metrics count a VM.
-pub fn should_come_back(vm: &Vm) -> bool {
-    vm.spec.mobility.protection.is_on()
-        && vm.assignment.is_some()
-        && !vm.meta.is_deleting()
-        && !vm.power.paused
-        && vm.effective_run_strategy() != RunStrategy::Halted
 }
 
 /// Why a host that has no fence yet would get none.
@@ -61,9 +56,12 @@ pub fn obstacle_to_fence(view: &Cluster, host: &Host, now: Timestamp) -> Option<
 pub fn stranded_vms(view: &Cluster, voters: &[Voter], now: Timestamp) -> Vec<(Arc<Vm>, Stranding)> {
     let mut forecast = Forecast::new(view, voters, now);
     let mut stranded = Vec::new();
+    for vm in view.vms.values() {
+        stranded.extend(outage_of(view, vm).map(|outage| (Arc::clone(vm), outage)));
+    }
     for host in view.hosts.values() {
         for (vm, outcome) in forecast.of_host(host) {
-            let vm = view.vms.get(&vm).filter(|vm| should_come_back(vm));
+            let vm = view.vms.get(&vm).filter(|vm| should_come_back(view, vm));
             stranded.extend(vm.cloned().zip(outcome.err()));
         }
     }
@@ -73,10 +71,17 @@ pub fn stranded_vms(view: &Cluster, voters: &[Voter], now: Timestamp) -> Vec<(Ar
 
 /// The host that would take a VM.
 pub fn next_host(view: &Cluster, vm: &Vm, voters: &[Voter], now: Timestamp) -> Result<HostUid, Stranding> {
+    if let Some(outage) = outage_of(view, vm) {
+        return Err(outage);
+    }
     protection::outlook(view, vm).map_err(Stranding::NotProtected)?;
     let host = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host));
     let outcome = host.and_then(|host| Forecast::new(view, voters, now).of_host(host).remove(&vm.uid()));
     outcome.unwrap_or(Err(Stranding::NotProtected(NotProtected::NotPlaced)))
+}
+
+fn outage_of(view: &Cluster, vm: &Vm) -> Option<Stranding> {
+    (vm.assignment.is_none() && should_come_back(view, vm)).then(|| Stranding::Down(pending_message(vm)))
 }
 
 struct Forecast<'a> {

@@ -67,6 +67,15 @@ fn vms_that_stay_behind_take_no_room() {
 }
 
 #[test]
+fn vm_that_has_not_come_back_is_listed() {
+    let (mut world, _) = armed_world();
+    let fence = world.begin_fence(1, FenceProof::Lease);
+    world.apply_ok(fence);
+    assert_eq!(stranded(&world, &[]), ["vm-1: it is down now: waits to be placed"]);
+    assert_eq!(FailoverMetrics::of(&world.cluster).unrecoverable_vms, 1);
+}
+
+#[test]
 fn disposable_disk_does_not_bind_its_vm() {
     let mut world = World::with_failover();
     let vm = world.add_protected_vm(1, Protection::Disposable, "fast", 1);

@@ -66,6 +66,12 @@ pub enum NotProtected {
     },
 }
 
+/// Whether a VM asks for protection and should run. The status of failover and the metrics count these.
+pub fn should_come_back(view: &Cluster, vm: &Vm) -> bool {
+    let should_run = || vm.effective_run_strategy() != RunStrategy::Halted || view.is_held_by_drain(vm);
+    is_requested(vm) && !vm.meta.is_deleting() && !vm.power.paused && should_run()
+}
+
 /// The proofs of its host's death after which a VM would run elsewhere; at least one.
 pub fn outlook(view: &Cluster, vm: &Vm) -> Result<Vec<FenceProof>, NotProtected> {
     outlook_on(view, vm, host_of(view, vm))
@@ -211,11 +217,11 @@ fn check_vm(view: &Cluster, vm: &Vm) -> Result<(), NotProtected> {
     if let Some(obstacle) = view.disk_obstacle_to_recovery(vm) {
         return Err(NotProtected::Storage(obstacle));
     }
-    if vm.meta.is_deleting() || vm.power.paused || vm.effective_run_strategy() == RunStrategy::Halted {
+    if !should_come_back(view, vm) {
         return Err(NotProtected::Stopped);
     }
     // Most VMs always run, and this saves a copy of each.
-    if vm.spec.run != RunStrategy::Always && !runs_after_eviction(vm) {
+    if vm.spec.run != RunStrategy::Always && !runs_after_eviction(vm) && !view.is_held_by_drain(vm) {
         return Err(NotProtected::NotRestarted(vm.spec.run));
     }
     Ok(())

@@ -3,14 +3,13 @@
 use berth_model::failover::{BmcCheck, FailoverMode, FenceDelay, FenceProof, KeeperStatus};
 use berth_state::Cluster;
 
-use crate::failover::forecast::should_come_back;
-use crate::failover::protection::outlook_by;
+use crate::failover::protection::{outlook_by, should_come_back};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FailoverMetrics {
     pub is_enabled: bool,
     pub is_suspended: bool,
-    /// Those that have a host and should run.
+    /// Those that should run.
     pub protected_vms: u64,
     /// Those of them that no fence would take from their host.
     pub unrecoverable_vms: u64,
@@ -39,7 +38,7 @@ impl FailoverMetrics {
             is_suspended: view.failover_suspended_until().is_some(),
             ..Self::default()
         };
-        for vm in view.vms.values().filter(|vm| should_come_back(vm)) {
+        for vm in view.vms.values().filter(|vm| should_come_back(view, vm)) {
             let comes_back =
                 [FenceProof::Lease, FenceProof::Bmc].into_iter().any(|proof| outlook_by(view, vm, proof).is_ok());
             metrics.protected_vms += 1;

@@ -174,6 +174,9 @@ fn pending_restart_and_errors_are_shown() {
         report_observed(&mut world, vm, Observed { trouble, ..never.clone() });
         assert_eq!(phase_and_message(&world, vm), (VmPhase::Starting, "it waits".into()), "{reason}");
     }
+    let trouble = Some(("PoweredOff".into(), "its guest did not shut down".into()));
+    report_observed(&mut world, vm, Observed { trouble, ..observed(epoch, DomainState::Stopped(StopReason::Asked)) });
+    assert_eq!(phase_and_message(&world, vm), (VmPhase::Starting, String::new()));
     report_observed(&mut world, vm, Observed { failures: 1, ..never });
     assert_eq!(phase_and_message(&world, vm), (VmPhase::Failing, "it has not started yet".into()));
 }

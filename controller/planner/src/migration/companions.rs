@@ -25,8 +25,11 @@ pub fn are_tied(one: &Vm, other: &Vm) -> bool {
 
 /// The host of a VM, if a drain is emptying it.
 fn drained_host(view: &Cluster, vm: &Vm) -> Option<HostUid> {
-    let drain = view.drain_holding(vm.assignment.as_ref()?.host)?;
-    (drain.state == DrainState::Running).then_some(drain.host)
+    Some(vm.assignment.as_ref()?.host).filter(|host| is_being_emptied(view, *host))
+}
+
+fn is_being_emptied(view: &Cluster, host: HostUid) -> bool {
+    view.drain_holding(host).is_some_and(|drain| drain.state == DrainState::Running)
 }
 
 /// The VMs of a drained host that must follow this one. Each comes after one that it is tied to.
@@ -48,15 +51,21 @@ pub(crate) fn may_go_first(view: &Cluster, vm: &Vm, rule: &VmAffinity) -> bool {
     if !ties_to_host(rule) {
         return false;
     }
-    if vm.assignment.is_none() {
-        return view.next_host_of(vm).is_some();
+    if view.next_host_of(vm).is_some() {
+        return true;
     }
-    let Some(host) = drained_host(view, vm) else { return false };
+    // One whose host has died must not wait for them: while it is down, their budget may not let them move.
+    let mut hosts: Vec<HostUid> = match &vm.assignment {
+        Some(assignment) => vec![assignment.host],
+        None => view.drains.keys().copied().collect(),
+    };
+    hosts.retain(|host| is_being_emptied(view, *host));
     let is_named = |other: &&Arc<Vm>| {
         other.uid() != vm.uid() && other.meta.project == vm.meta.project && rule.vms.matches(&other.meta.labels)
     };
-    let mut named = view.vms_on(host).filter(is_named).peekable();
-    (named.peek().is_some() || rule.vms.matches(&vm.meta.labels)) && named.all(|other| needs(other, vm))
+    let mut named = hosts.iter().flat_map(|host| view.vms_on(*host)).filter(is_named).peekable();
+    let names_itself = drained_host(view, vm).is_some() && rule.vms.matches(&vm.meta.labels);
+    (named.peek().is_some() || names_itself) && named.all(|other| needs(other, vm))
 }
 
 /// Whether a cold move has taken local disks of this VM along. It could not run at all if it had to wait for companions that

@@ -49,9 +49,18 @@ impl<'a> DurationEstimator<'a> {
     pub fn duration(&self, vm: &Vm) -> Millis {
         let limit = Some(self.view.migration_settings(vm).bandwidth.0).filter(|limit| *limit > 0);
         let rate = self.measured_rate.into_iter().chain(limit).min().unwrap_or(DEFAULT_RATE.0);
-        let bytes = vm.spec.memory.saturating_add(local_disk_bytes(self.view, vm));
-        Millis(FIXED_DURATION.0.saturating_add(bytes.0.saturating_mul(1000).div_ceil(rate)))
+        time_to_send(vm.spec.memory.saturating_add(local_disk_bytes(self.view, vm)), rate)
     }
+
+    /// A cold move sends no memory, and the bandwidth of migrations does not limit it.
+    pub fn cold_duration(&self, vm: &Vm) -> Millis {
+        let copy = time_to_send(local_disk_bytes(self.view, vm), self.measured_rate.unwrap_or(DEFAULT_RATE.0));
+        Millis(vm.spec.grace.0.saturating_add(copy.0))
+    }
+}
+
+const fn time_to_send(bytes: Bytes, bytes_per_second: u64) -> Millis {
+    Millis(FIXED_DURATION.0.saturating_add(bytes.0.saturating_mul(1000).div_ceil(bytes_per_second)))
 }
 
 fn sent_bytes(migration: &Migration) -> Bytes {

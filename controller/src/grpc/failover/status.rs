@@ -1,9 +1,9 @@
 //! The status of failover and the explanation for one VM, as messages. Both run the planner.
 
 use berth_control::drain::Voter;
-use berth_control::failover::forecast::{self, Stranding, should_come_back};
+use berth_control::failover::forecast::{self, Stranding};
 use berth_control::failover::hosts::may_be_armed;
-use berth_control::failover::protection;
+use berth_control::failover::protection::{self, should_come_back};
 use berth_control::failover::reserve::{self, Amounts, ReserveFigures};
 use berth_model::failover::{FailoverTimes, FenceProof, WorstCaseTerm};
 use berth_model::host::Host;
@@ -27,7 +27,7 @@ pub(super) fn status(view: &Cluster, voters: &[Voter], now: Timestamp) -> v1::Fa
     v1::FailoverStatus {
         settings: Some(settings_to_wire(view)),
         reserve: reserve::figures(view).map(|figures| reserve_to_wire(&figures)).unwrap_or_default(),
-        protected_vms: hosts.iter().map(|host| host.protected_vms).sum(),
+        protected_vms: to_u32(view.vms.values().filter(|vm| should_come_back(view, vm)).count()),
         stranded: stranded.collect(),
         hosts,
         revision: view.revision.0,
@@ -41,7 +41,7 @@ fn host_name(view: &Cluster, host: Option<HostUid>) -> String {
 
 /// None for a host that has nothing to do with failover.
 fn host_status(view: &Cluster, host: &Host, now: Timestamp) -> Option<v1::FailoverHost> {
-    let protected_vms = to_u32(view.vms_on(host.uid()).filter(|vm| should_come_back(vm)).count());
+    let protected_vms = to_u32(view.vms_on(host.uid()).filter(|vm| should_come_back(view, vm)).count());
     let matters =
         protected_vms > 0 || host.failover.bmc.is_some() || host.failover.fence.is_some() || may_be_armed(view, host);
     matters.then(|| v1::FailoverHost {
@@ -100,7 +100,7 @@ fn with_details(stranding: &Stranding) -> String {
     let details = match stranding {
         Stranding::NotProtected(cause) => vec![cause.remedy()],
         Stranding::NoHost(refusals) => refusals.iter().map(|(host, refusal)| format!("{host} {refusal}")).collect(),
-        Stranding::NotFenced(_) | Stranding::NoMajority => Vec::new(),
+        Stranding::NotFenced(_) | Stranding::NoMajority | Stranding::Down(_) => Vec::new(),
     };
     [vec![stranding.to_string()], details].concat().join("; ")
 }

@@ -119,10 +119,13 @@ impl Cluster {
             self.recovery_obstacle(vm, host, FenceProof::Lease).is_none()
                 || host.failover.has_verified_bmc() && self.recovery_obstacle(vm, host, FenceProof::Bmc).is_none()
         };
-        self.protected_vms_on(host.uid()).any(|vm| {
-            let is_held_by_drain = self.has_claims() && self.awaited_cold_move(vm).is_some();
-            can_fail_over(vm) && (runs_after_eviction(vm) || is_held_by_drain)
-        })
+        self.protected_vms_on(host.uid())
+            .any(|vm| can_fail_over(vm) && (runs_after_eviction(vm) || self.is_held_by_drain(vm)))
+    }
+
+    /// Whether a VM is stopped only for a cold move. Its drain starts it again, also after a failover.
+    pub fn is_held_by_drain(&self, vm: &Vm) -> bool {
+        self.has_claims() && self.awaited_cold_move(vm).is_some()
     }
 
     /// Why a fence with this proof would not take a protected VM from `host`.

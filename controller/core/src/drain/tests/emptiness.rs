@@ -22,7 +22,7 @@ fn stopped_vm_on_drained_host(hosts: u32) -> (Rig, VmUid) {
 }
 
 /// Of a VM that must share its host with the VMs of the app `pair`.
-fn tied_spec() -> VmSpec {
+pub(super) fn tied_spec() -> VmSpec {
     let mut spec = vm_spec(1, Bytes::mib(128));
     let (strength, topology_key) = (RuleStrength::Required, TopologyKey::Host);
     spec.rules.affinity.push(VmAffinity { anti: false, strength, topology_key, vms: app("pair") });
@@ -118,7 +118,7 @@ fn moved_vm_with_local_disk_runs_without_its_companion() {
         rig.world.apply_ok(body);
     }
     rig.lead();
-    let first = pair.into_iter().find(|vm| stays_down(rig.world.current_vm(*vm))).unwrap();
+    let first = pair.into_iter().find(|vm| rig.world.current_vm(*vm).power.off).unwrap();
     rig.report_stopped(first);
     rig.lead();
     rig.world.finish_jobs(true);
@@ -126,5 +126,5 @@ fn moved_vm_with_local_disk_runs_without_its_companion() {
     rig.world.apply_ok(Body::UpdateHost { host: host_uid(1), patch, expect: Precondition::default() });
     rig.world.finish_evictions(1);
     rig.place_pending_vms();
-    assert!(rig.host_of(first) == 2 && !stays_down(rig.world.current_vm(first)));
+    assert!(rig.host_of(first) == 2 && !rig.world.current_vm(first).power.off);
 }

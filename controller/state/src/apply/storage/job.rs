@@ -307,7 +307,13 @@ pub(in crate::apply) fn abandon_host(
     let is_affected = |job: &Job| !is_delete(job) && (job.host == dead || job.vm_host == dead || has_file_on_host(job));
     let jobs: Vec<Job> =
         cluster.running_jobs().filter(|job| is_affected(job) && is_included(job)).map(|job| Job::clone(job)).collect();
-    for job in jobs {
+    for mut job in jobs {
+        if cluster.has_claims()
+            && !job.is_cancelled
+            && cluster.claim_of_job(&job).operation == Operation::ScheduledBackup
+        {
+            job.gave_way_to = Operation::Failover.name().into();
+        }
         let shared_target = job.copies.first().map(|copy| &copy.target).filter(|file| file.host.is_none());
         // An earlier confirmation has left it so. Release 0.2 fails it at the next one, and all members must agree.
         let waits_already =

@@ -1,7 +1,8 @@
 //! Truth: what a forecast promises happens if it is tried at once.
 
 use berth_control::drain;
-use berth_control::failover::forecast::{next_host, should_come_back, stranded_vms};
+use berth_control::failover::forecast::{next_host, stranded_vms};
+use berth_control::failover::protection::should_come_back;
 use berth_model::failover::{FailoverTimes, FenceProof};
 use berth_model::mobility::Evacuation;
 use berth_model::{HostUid, Millis, Uid, VmUid};
@@ -55,7 +56,7 @@ impl World {
     pub(super) fn begin_loss(&mut self, state: &Cluster) {
         let (host, now) = (self.side_rng.index(self.hosts.len()), self.wall_clock_time());
         let (stranded, mut promised) = (stranded_vms(state, &[], now), Vec::new());
-        for vm in state.vms_on(self.hosts[host].uid).filter(|vm| should_come_back(vm)) {
+        for vm in state.vms_on(self.hosts[host].uid).filter(|vm| should_come_back(state, vm)) {
             let explained = next_host(state, vm, &[], now);
             if explained.is_ok() == stranded.iter().any(|(other, _)| other.uid() == vm.uid()) {
                 let details = format_args!("status and explanation differ for {}: {explained:?}", vm.uid());
