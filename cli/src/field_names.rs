@@ -32,6 +32,7 @@ const OPTIONS: &[(&str, &[&str])] = &[
     ("annotations", &["annotation"]),
     ("instance_type", &["instancetype"]),
     ("storage_class", &["class"]),
+    ("etcd_backups.pool", &["backup-pool"]),
     ("boot_disk.volume", &["boot-volume"]),
     ("disks", &["volume"]),
     ("devices", &["device"]),
@@ -239,6 +240,7 @@ mod tests {
             ("kube create a --image i --pool b --workers 2", "workers[0].cpus: wrong", "--pool \"b\": wrong"),
             ("kube create a --image i --pool b --workers 2", "workers[1].cpus: wrong", "--worker-cpus: wrong"),
             ("kube create a --image i", "control_plane.storage_class: wrong", "--class: wrong"),
+            ("kube update a --backup-pool b", "etcd_backups.pool: wrong", "--backup-pool: wrong"),
             ("vm update a --cpus 0", "cpus is 0", "--cpus is 0"),
             (
                 "vm update a",

@@ -11,9 +11,9 @@ use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use super::client::text;
+use super::client::{Messages, text};
 use super::keys::hex;
-use super::{CALL_TIMEOUT, Call, Infrastructure, console, etcd};
+use super::{CALL_TIMEOUT, Call, Infrastructure, console, etcd, read_identity};
 
 /// Where `node.sh` takes the backup. Its user data has the checksum, so the sender need not prove who it is.
 pub(super) const RESTORE_PORT: u16 = 2383;
@@ -113,7 +113,7 @@ pub(super) async fn back_up(call: &Call<'_>, server: VmUid, order: &BackupOrder)
     let write = |part, data| {
         call.infrastructure.call_pool(&pool, cluster, EtcdAction::Write { saved_at, part, data: UserData(data) })
     };
-    let mut snapshot = call.within(CALL_TIMEOUT, etcd::snapshot(call, server)).await?;
+    let mut snapshot = open_snapshot(call, server).await?;
     let (mut digest, mut pending, mut parts, mut bytes) = (Context::new(&SHA256), Vec::new(), 0, 0);
     // etcd's last message is the checksum of all before it.
     let mut is_whole = false;
@@ -159,6 +159,29 @@ pub(super) async fn back_up(call: &Call<'_>, server: VmUid, order: &BackupOrder)
         tracing::warn!(cluster = %call.cluster.meta.name, error, "old backups of etcd stay until the next one");
     }
     Ok(backup)
+}
+
+/// `server` has answered the last survey, and may have died since.
+async fn open_snapshot(call: &Call<'_>, server: VmUid) -> Result<Messages, String> {
+    let failure = match call.within(CALL_TIMEOUT, etcd::snapshot(call, server)).await {
+        Ok(snapshot) => return Ok(snapshot),
+        Err(failure) => failure,
+    };
+    for other in call.cluster.nodes.iter().filter(|node| node.is_control_plane() && node.is_ready && node.vm != server)
+    {
+        if let Ok(snapshot) = call.within(CALL_TIMEOUT, Box::pin(open_checked_snapshot(call, other.vm))).await {
+            return Ok(snapshot);
+        }
+    }
+    Err(failure)
+}
+
+/// A member that is cut off, or that has lost its disk, would send old data or none.
+async fn open_checked_snapshot(call: &Call<'_>, server: VmUid) -> Result<Messages, String> {
+    if read_identity(&mut call.api_server(server).await?).await? != call.cluster.observed.identity {
+        return Err("it answers as another cluster".into());
+    }
+    etcd::snapshot(call, server).await
 }
 
 /// Removes incomplete backups that are older than this one, and with `by_retention` those that no rule keeps.

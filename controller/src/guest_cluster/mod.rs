@@ -112,10 +112,7 @@ impl<'a> Call<'a> {
 
     async fn survey(&self, server: VmUid) -> Result<Survey, String> {
         let mut api = self.api_server(server).await?;
-        // Kubernetes reads this from a majority of etcd.
-        let namespace = api.get("/api/v1/namespaces/kube-system").await?;
-        let identity = namespace.as_ref().and_then(|namespace| namespace["metadata"]["uid"].as_str());
-        let identity = identity.ok_or("the API server is starting")?.to_owned();
+        let identity = read_identity(&mut api).await?;
         let nodes = nodes::survey(&mut api).await?;
         let (mut unready_addons, is_one_missing) = addons::unready(&mut api, self.cluster).await?;
         let behind = system::outdated(&mut api, self.cluster).await?;
@@ -137,6 +134,13 @@ impl<'a> Call<'a> {
             GuestAction::BindHolders => rights::bind_holders(&mut api.await?, self.cluster).await,
         }
     }
+}
+
+/// Kubernetes reads this from a majority of etcd.
+async fn read_identity(api: &mut Client) -> Result<String, String> {
+    let namespace = api.get("/api/v1/namespaces/kube-system").await?;
+    let identity = namespace.as_ref().and_then(|namespace| namespace["metadata"]["uid"].as_str());
+    Ok(identity.ok_or("the API server is starting")?.to_owned())
 }
 
 #[async_trait]

@@ -117,6 +117,21 @@ async fn forget_nodes_of_backup(call: &Call<'_>, api: &mut Client) -> Result<(),
     for name in api.list(SYSTEM_PODS, CONTROL_PLANE_PODS, of_gone_node).await? {
         api.delete(&format!("{SYSTEM_PODS}/{name}?gracePeriodSeconds=0")).await?;
     }
+    release_leases(api, |holder| !exists(holder)).await
+}
+
+/// Until the leases of a node that is gone have expired, no pod would be replaced and no node could join.
+async fn release_leases(api: &mut Client, is_gone: impl Fn(&str) -> bool) -> Result<(), String> {
+    for component in ["kube-controller-manager", "kube-scheduler"] {
+        let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{component}");
+        let lease = api.get(&path).await?.unwrap_or_default();
+        let holder = lease["spec"]["holderIdentity"].as_str().and_then(|identity| identity.split_once('_'));
+        if holder.is_some_and(|(node, _)| is_gone(node)) {
+            // It must fail if another node has taken the lease meanwhile.
+            let metadata = json!({"resourceVersion": lease["metadata"]["resourceVersion"]});
+            api.patch(&path, &json!({"metadata": metadata, "spec": {"holderIdentity": ""}})).await?;
+        }
+    }
     Ok(())
 }
 
@@ -172,6 +187,7 @@ pub(super) async fn drain(call: &Call<'_>, api: &mut Client, name: &Name) -> Res
 
 pub(super) async fn forget(call: &Call<'_>, api: &mut Client, name: &Name) -> Result<(), String> {
     api.delete(&token_path(call, name)).await?;
+    release_leases(api, |holder| holder == name.as_str()).await?;
     api.delete(&format!("{NODES}/{name}")).await?;
     reserve_control_plane(call, api).await
 }

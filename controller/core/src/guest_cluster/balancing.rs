@@ -37,10 +37,15 @@ pub(super) fn change(view: &Cluster, cluster: &GuestCluster, findings: &Findings
 
 /// Whether a member has left a boot disk on a dead host, and no API server shows that this was before it joined.
 pub(super) fn has_lost_disk(view: &Cluster, cluster: &GuestCluster, node: &GuestNode) -> bool {
-    node.is_control_plane()
-        && matches!(node.stage, NodeStage::Joined | NodeStage::Draining)
-        && !cluster.observed.api_problem.is_empty()
-        && vm_of(view, node).is_some_and(|vm| !view.former_boot_disks(vm).is_empty())
+    !cluster.observed.api_problem.is_empty() && is_member_with_new_disk(view, node)
+}
+
+pub(super) fn is_member_with_new_disk(view: &Cluster, node: &GuestNode) -> bool {
+    is_joined_member(node) && vm_of(view, node).is_some_and(|vm| !view.former_boot_disks(vm).is_empty())
+}
+
+pub(super) fn is_joined_member(node: &GuestNode) -> bool {
+    node.is_control_plane() && matches!(node.stage, NodeStage::Joined | NodeStage::Draining)
 }
 
 fn may_serve(view: &Cluster, cluster: &GuestCluster, findings: &Findings, node: &GuestNode) -> bool {

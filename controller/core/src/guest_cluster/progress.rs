@@ -4,6 +4,7 @@
 
 use berth_model::guest_cluster::{GuestNode, NodeStage};
 
+use super::balancing::is_member_with_new_disk;
 use super::findings::Task;
 use super::plan::{Facts, Plan};
 use super::port::NodeConsole;
@@ -38,6 +39,11 @@ impl Plan<'_> {
         self.describe_addons(addons_key);
         let mut consoles = 0;
         for node in &mut self.nodes {
+            // An earlier survey has seen it with its old disk.
+            if is_member_with_new_disk(view, node) {
+                node.is_ready &=
+                    facts.of(node).runs_since.is_some_and(|(_, since)| findings.survey_after(since).is_some());
+            }
             describe_node(facts, node, !self.observed.identity.is_empty() && cluster.requests.restore.is_none());
             consoles += usize::from(!node.console.is_empty());
             if consoles > MAX_CONSOLES {

@@ -7,7 +7,7 @@ use berth_model::network::NetworkObjectKind;
 use berth_model::vm::VmPhase;
 use berth_state::Cluster;
 
-use super::balancing::has_lost_disk;
+use super::balancing::{has_lost_disk, is_joined_member, is_member_with_new_disk};
 use super::findings::vm_of;
 use crate::status::{derive_vm_status, phase_of};
 
@@ -89,11 +89,25 @@ pub(super) fn may_run(view: &Cluster, node: &GuestNode) -> bool {
 
 /// The state shows this long before all calls to the API server have timed out.
 fn has_lost_majority(view: &Cluster, cluster: &GuestCluster) -> bool {
-    let is_member =
-        |node: &&GuestNode| node.is_control_plane() && matches!(node.stage, NodeStage::Joined | NodeStage::Draining);
-    let members = cluster.nodes.iter().filter(is_member);
-    let is_away = |node: &&GuestNode| !super::findings::is_running(view, node);
-    2 * members.clone().filter(is_away).count() > members.count()
+    are_most_members(cluster, |node| !super::findings::is_running(view, node) || may_be_empty(view, node))
+}
+
+fn may_be_empty(view: &Cluster, node: &GuestNode) -> bool {
+    !node.is_ready && is_member_with_new_disk(view, node)
+}
+
+fn are_most_members(cluster: &GuestCluster, is_counted: impl Fn(&GuestNode) -> bool) -> bool {
+    let members = cluster.nodes.iter().filter(|node| is_joined_member(node));
+    2 * members.clone().filter(|node| is_counted(node)).count() > members.count()
+}
+
+/// Drains and losses of hosts cause this where few hosts are left.
+fn shares_host_with_majority(view: &Cluster, cluster: &GuestCluster, node: &GuestNode) -> bool {
+    let host_of = |node: &GuestNode| Some(vm_of(view, node)?.assignment.as_ref()?.host);
+    is_joined_member(node)
+        && cluster.observed.is_settled
+        && cluster.spec.control_plane.count > 1
+        && are_most_members(cluster, |other| host_of(other) == host_of(node))
 }
 
 fn node_status(view: &Cluster, cluster: &GuestCluster, node: &GuestNode, shows_console: bool) -> NodeStatus {
@@ -103,7 +117,12 @@ fn node_status(view: &Cluster, cluster: &GuestCluster, node: &GuestNode, shows_c
         None if node.stage < NodeStage::Deleting => "its VM was deleted".to_owned(),
         Some(vm) if vm.phase != VmPhase::Running && vm.message.is_empty() => format!("its VM is {}", vm.phase),
         Some(vm) if vm.phase != VmPhase::Running => format!("its VM is {}: {}", vm.phase, vm.message),
-        _ if has_lost_disk(view, cluster, node) => "it has left a boot disk on a dead host".to_owned(),
+        _ if has_lost_disk(view, cluster, node) || may_be_empty(view, node) => {
+            "it has left a boot disk on a dead host".to_owned()
+        }
+        _ if node.is_ready && shares_host_with_majority(view, cluster, node) => {
+            "its host runs most of the control plane, so the API would fail with it".to_owned()
+        }
         _ => node.waits_for.clone(),
     };
     let leaves = (!node.leaves_because.is_empty()).then(|| format!("it leaves because {}", node.leaves_because));
@@ -151,7 +170,7 @@ fn steps(view: &Cluster, cluster: &GuestCluster, nodes: &[NodeStatus]) -> Vec<Gu
     } else if has_lost_majority(view, cluster) {
         control_plane.is_done = false;
         control_plane.message =
-            "most of its nodes are not known to run; start them or bring back their hosts, or else \
+            "most of its nodes are not known to run with their disks; start them or bring back their hosts, or else \
                                  use 'berth kube restore'"
                 .into();
     }

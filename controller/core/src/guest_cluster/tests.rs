@@ -1,11 +1,11 @@
 //! Admission of guest clusters, the protection of their parts, and that of etcd's majority. The simulation tests the whole duty.
 
-use berth_model::guest_cluster::{GuestCluster, GuestClusterPhase, NodeStage, PodNetwork};
+use berth_model::guest_cluster::{GuestCluster, GuestClusterPhase, GuestNode, NodeStage, PodNetwork};
 use berth_model::host::Inventory;
 use berth_model::network::{NetworkObjectKind, NetworkObjectSpec, Peer};
 use berth_model::project::QuotaResource;
 use berth_model::session::UserData;
-use berth_model::testing::{MachineShape, name, operator_actor};
+use berth_model::testing::{MachineShape, host_uid, name, operator_actor, vm_spec};
 use berth_model::{Actor, Bytes, Millis, Name};
 use berth_state::Body;
 use berth_state::testing::network::{create_object, pool};
@@ -14,7 +14,7 @@ use berth_state::testing::{World, create_image_command, create_project_command};
 use super::actions::next_task;
 use super::findings::{Answer, Findings, Task};
 use super::parts::new_node;
-use super::plan::Facts;
+use super::plan::{Facts, Plan};
 use super::port::{EtcdMember, Survey};
 use crate::admit::{GuestClusterRequest, NodePoolRequest, Target};
 use crate::in_memory::TestController;
@@ -308,4 +308,36 @@ async fn member_leaves_etcd_only_if_a_majority_stays() {
     assert!(!may_leave(&[true, true, true]), "it has no successor");
     assert!(!may_leave(&[true, false, true, true]), "another member does not work");
     assert!(!may_leave(&[false, false, true]), "the survey cannot be right");
+}
+
+#[tokio::test]
+async fn majority_on_one_host_is_named_and_so_is_its_loss() {
+    let view = controller().create_guest_cluster(&operator(), &prod(), &request()).await.unwrap().view;
+    let mut cluster = GuestCluster::clone(view.guest_clusters.values().next().unwrap());
+    (cluster.observed.has_been_ready, cluster.observed.is_settled) = (true, true);
+    let mut world = World::with_migrating_hosts();
+    for (number, host) in [(1, 1), (2, 1), (3, 2)] {
+        let vm = world.add_running_vm(number, vm_spec(1, Bytes::mib(64)), host);
+        let pool = (&cluster.spec.control_plane, &cluster.spec.image);
+        let node = new_node(&cluster, &cluster.nodes, pool, number.into(), world.now).unwrap();
+        cluster.nodes.push(GuestNode { vm, stage: NodeStage::Joined, is_ready: true, ..node });
+    }
+    let nodes = super::status(&world.cluster, &cluster, false).nodes;
+    let warned: Vec<_> = nodes.iter().map(|node| node.message.contains("most of the control plane")).collect();
+    assert_eq!(warned, [true, true, false]);
+
+    world.confirm_dead(1);
+    for node in &cluster.nodes[..2] {
+        world.assign(node.vm, host_uid(3), world.free_threads(node.vm, host_uid(3)), 0);
+        world.report_running(3, node.vm);
+    }
+    // No call to the API server has timed out yet.
+    let (view, mut findings) = (&world.cluster, Findings::default());
+    findings.follow(view, &cluster, Millis(0));
+    let facts = Facts { view, cluster: &cluster, findings: &findings, now: Millis(0), wall_clock: world.now };
+    let mut plan = Plan::new(facts, &mut berth_planner::PlannerIndex::default());
+    plan.describe("");
+    let status = super::status(view, &GuestCluster { nodes: plan.nodes, ..cluster.clone() }, false);
+    assert_eq!(status.phase, GuestClusterPhase::Degraded);
+    assert!(status.message.contains("berth kube restore"), "{}", status.message);
 }
