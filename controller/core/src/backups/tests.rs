@@ -338,6 +338,19 @@ fn backup_that_died_with_its_host_is_made_up_soon() {
 }
 
 #[test]
+fn verification_gives_way_to_the_deletion_of_its_backup() {
+    let schedule = BackupSchedule { verify_every: Some(BackupSchedule::DAY), ..daily_schedule() };
+    let mut world = world_with_schedule(schedule, &[1]);
+    look(&mut world);
+    world.finish_jobs(true);
+    look(&mut world);
+    let (job, backup) = (world.cluster.running_jobs().next().unwrap(), backups(&world).remove(0).meta);
+    let body = StorageCommand::DeleteSnapshot { project: backup.project, name: backup.name, expect: ANY }.into();
+    let command = berth_state::Command { request: None, actor: berth_model::testing::operator_actor(), body };
+    assert!(crate::storage::take_over_for(&world.cluster, job, &command).is_some());
+}
+
+#[test]
 fn backup_gives_way_only_to_a_command_that_can_succeed() {
     let mut world = world_with_schedule(daily_schedule(), &[1]);
     look(&mut world);

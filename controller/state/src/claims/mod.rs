@@ -207,6 +207,7 @@ impl Body {
                 | StorageCommand::MoveVm { .. }
                 | StorageCommand::CreateSnapshot { .. }
                 | StorageCommand::RestoreSnapshot { .. } => Some(Operation::Job),
+                StorageCommand::DeleteSnapshot { .. } => Some(Operation::Deletion),
                 StorageCommand::Backup(command) => match &**command {
                     BackupCommand::Create { facts, .. } if facts.schedule.is_some() => Some(Operation::ScheduledBackup),
                     BackupCommand::Create { .. } => Some(Operation::Backup),

@@ -4,8 +4,11 @@
 boot=$(cut -c 1-8 /proc/sys/kernel/random/boot_id)
 next=$(dd if=/dev/vdc bs=64k count=128 2> /dev/null | tr -d '\0' | wc -l)
 while :; do
-    if echo "$next $boot" | dd of=/dev/vdc seek="$next" conv=sync,fsync 2> /dev/null; then
-        echo "synced $next $boot." | tee /run/last-record
+    # Without pipes, because each further process takes an emulated guest long.
+    echo "$next $boot" > /run/next-record
+    if dd if=/run/next-record of=/dev/vdc seek="$next" conv=sync,fsync 2> /dev/null; then
+        echo "synced $next $boot."
+        echo "synced $next $boot." > /run/last-record
         next=$((next + 1))
     fi
     usleep "${pause:-500000}"
