@@ -87,10 +87,13 @@ impl World {
         }
         model.machines.retain(|vm, _| state.vms.contains_key(vm));
         for vm in state.vms.values().filter(|vm| is_node(vm)) {
-            let is_alive = |state| matches!(state, DomainState::Running | DomainState::Paused);
-            let host = self.hosts.iter().find(|host| {
-                host.is_on && host.machine.domains().get(&vm.uid()).is_some_and(|domain| is_alive(domain.state))
-            });
+            let host_with = |state: DomainState| {
+                self.hosts.iter().find(|host| {
+                    host.is_on && host.machine.domains().get(&vm.uid()).is_some_and(|domain| domain.state == state)
+                })
+            };
+            // A source that is cut off keeps its paused copy after a migration.
+            let host = host_with(DomainState::Running).or_else(|| host_with(DomainState::Paused));
             let (is_up, is_reachable) =
                 (host.is_some(), host.is_some_and(|host| host.agent.as_ref().is_some_and(Agent::has_session)));
             if let Some(own) = model.machines.get_mut(&vm.uid()) {
