@@ -312,9 +312,10 @@ impl World {
         if self.settings.scope == Scope::Site && !self.hosts[number].is_on {
             return;
         }
-        self.site.leaving_hosts.remove(&number);
         self.drop_host_connections(number);
         self.kill_daemon(number);
+        // Only now, because the last steps of a daemon take effect when it is killed.
+        self.site.leaving_hosts.remove(&number);
         self.end_boot_of_keeper(number);
         let host = &mut self.hosts[number];
         host.is_on = false;
