@@ -34,7 +34,11 @@ impl Sidecar {
     }
 
     pub fn name(self, disk: Uid) -> String {
-        format!("{disk}{}", self.suffix())
+        match self {
+            // As in release 0.1, a search for the UID of a plain volume finds only its disk.
+            Self::Used => disk.as_str().to_uppercase() + self.suffix(),
+            Self::Record | Self::Firmware | Self::Owner | Self::Clients => format!("{disk}{}", self.suffix()),
+        }
     }
 
     /// The disk for which a file with this name is this sidecar.

@@ -69,5 +69,10 @@ for vm in local shared; do
     wait_until runs_here $vm
 done
 guests_go_on 3m
-# It needs this server to unmount the pool.
+
+step 'a disk that disappears'
+berth vm stop shared --force
+rm "/mnt/nfs/pool/$(vm_field shared .metadata.uid).qcow2" /mnt/nfs/pool/*.used
+refused 'does not exist' berth snapshot create empty --vm shared
+# The second needs this server to unmount the pool.
 wait_until sh -c "! grep -q '10\.0\.0\.2' /proc/fs/nfsd/clients/*/info"
