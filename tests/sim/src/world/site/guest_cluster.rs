@@ -86,7 +86,11 @@ impl World {
             model.machines.entry(vm).and_modify(|own| own.is_deleted = is_deleted);
         }
         model.machines.retain(|vm, _| state.vms.contains_key(vm));
-        for vm in state.vms.values().filter(|vm| is_node(vm)) {
+        for vm in state.vms.values() {
+            // A member that is leaving etcd has lost the label of its role.
+            if !is_node(vm) && !model.machines.contains_key(&vm.uid()) {
+                continue;
+            }
             let host_with = |state: DomainState| {
                 self.hosts.iter().find(|host| {
                     host.is_on && host.machine.domains().get(&vm.uid()).is_some_and(|domain| domain.state == state)
