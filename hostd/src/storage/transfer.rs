@@ -11,9 +11,9 @@ use berth_hoststorage::moved::mark_moved;
 use berth_hoststorage::sidecar::Sidecar;
 use berth_hoststorage::sparse::{self, BlockHasher, Blocks};
 use berth_libvirt::killpoint::reached;
-use berth_model::Bytes;
 use berth_model::image::Sha256Digest;
 use berth_model::storage::{DiskLocation, Peer};
+use berth_model::{Bytes, VmUid};
 use berth_pki::{Credentials, ExpectedPeer, Role};
 use berth_proto::v1;
 use berth_proto::v1::host_read_request::Subject;
@@ -50,7 +50,8 @@ impl Tasks {
         // The reader describes the pool. Its marker ties that to the ticket, and a LUN has none.
         require!(location.file.device.is_none(), "a LUN is not read through another host");
         let disk = self.storage.disk(location)?;
-        if disk.is_uncreated()? {
+        // A boot disk has the UID of its VM.
+        if self.storage.is_new(VmUid(location.file.id), &disk)? {
             return send_end(chunks, 0, BlockHasher::default().finish(0), None);
         }
         let (size, checksum) = self.send_blocks(&disk.lock()?, chunks)?;
