@@ -4,6 +4,7 @@ mod bugs;
 mod ceph;
 mod checks;
 mod guest_cluster;
+mod meetings;
 mod operator;
 mod trials;
 

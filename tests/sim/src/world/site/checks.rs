@@ -1,8 +1,6 @@
 //! Progress at a site: nothing waits longer than a stated time without an excuse. The excuses are written here, and do not use
 //! the table of claims.
 
-use std::collections::BTreeSet;
-
 use berth_host::agent::Agent;
 use berth_model::host::Liveness;
 use berth_model::mobility::{Drain, DrainState, MigrationState};
@@ -10,12 +8,9 @@ use berth_model::network::NetworkObject;
 use berth_model::storage::{Job, JobAction};
 use berth_model::vm::{RunStrategy, Vm};
 use berth_model::{HostUid, Uid, VolumeUid};
-use berth_state::claims::Operation;
-use berth_state::{Batch, Body, Cluster};
+use berth_state::Cluster;
 
-use crate::history::Scope;
 use crate::plan::site::TIED_LABEL;
-use crate::tally::{EventGroup, MEETINGS};
 use crate::world::World;
 
 /// An invariant, and for how many milliseconds it may seem broken.
@@ -250,41 +245,5 @@ impl World {
         let stopped =
             state.vms_on(drain.host).filter(|vm| should_have_left(vm)).map(|vm| fault(STOPPED_VMS_LEAVE, vm.meta.uid));
         guests.map(|vm| fault(NOTHING_RUNS, vm.meta.uid)).chain(jobs).chain(stopped).collect()
-    }
-
-    /// An entry was applied for the first time.
-    pub(in crate::world) fn count_meetings(&mut self, batch: &Batch) {
-        if self.settings.scope != Scope::Site {
-            return;
-        }
-        let state = self.latest_state().clone();
-        for command in &batch.commands {
-            let (vm, operation) = match &command.body {
-                Body::ResetVm { vm, .. } => (vm, Operation::Control),
-                Body::RenameVm { vm, .. } => (vm, Operation::Change),
-                Body::SetSpec { vm, .. } => (vm, Operation::DiskChange),
-                Body::DeleteVm { vm, .. } => (vm, Operation::Deletion),
-                _ => continue,
-            };
-            let host = state.vms.get(vm).and_then(|vm| vm.assignment.as_ref());
-            self.count_meetings_on_hosts(&state, host.map(|assignment| (assignment.host, operation)));
-        }
-        if batch.commands.iter().any(|command| matches!(command.body, Body::Migration(_))) {
-            self.count_meetings_on_hosts(&state, None);
-        }
-    }
-
-    fn count_meetings_on_hosts(&mut self, state: &Cluster, command: Option<(HostUid, Operation)>) {
-        for host in state.hosts.values() {
-            let claims =
-                state.vms_on(host.uid()).flat_map(|vm| state.claims_on_vm(vm.uid())).chain(state.claims_on_host(host));
-            let own = command.filter(|(on, _)| *on == host.uid()).map(|(_, operation)| operation);
-            let present: BTreeSet<Operation> = claims.map(|claim| claim.operation).chain(own).collect();
-            for name in
-                present.iter().flat_map(|first| present.iter().filter_map(|second| MEETINGS.get(&(*first, *second))))
-            {
-                self.checker.count_event(EventGroup::Meeting, name);
-            }
-        }
     }
 }

@@ -3,7 +3,7 @@
 use berth_control::admit::{CreateSnapshot, HostTarget, Target, UpdateHost};
 use berth_host::agent::Input;
 use berth_model::mobility::{EvictionStrategy, MigrationCause, MigrationMethod, VmMobility};
-use berth_model::update::UpdateSpec;
+use berth_model::update::{MachineStage, UpdateSpec};
 use berth_model::vm::{DomainState, Vm, VmSpec};
 use berth_model::{Bytes, Millis, Uid};
 use berth_state::mobility::MigrationCommand;
@@ -81,10 +81,13 @@ impl World {
         let (vm, uid) = (*rng.try_pick(&vms)?, Uid::from_bits(rng.next_u128()));
         // People who part the tied VMs have themselves to blame for what cannot move afterwards.
         let is_free = !is_tied(vm) && !is_node(vm);
+        // The worst target is a host that is about to restart.
+        let in_update = state.updates.machines.values().find(|machine| machine.stage == MachineStage::Updating);
+        let to = in_update.and_then(|machine| machine.plan.host).filter(|_| is_free);
         let migrate = |cause| MigrationCommand::Request {
             uid,
             vm: vm.uid(),
-            to: None,
+            to,
             method: MigrationMethod::Live,
             cause,
             priority: None,
