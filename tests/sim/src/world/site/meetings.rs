@@ -70,10 +70,9 @@ impl World {
 
     /// Whatever needs a running guest meets a rollout only while one of the two waits.
     fn check_host_in_update(&mut self, state: &Cluster, host: &Host, held: &BTreeSet<Operation>) {
-        let mut targets = state.vms.keys().filter_map(|vm| state.active_migration(*vm)?.target.as_ref());
+        let has_migration = state.migrations_under_way_on(host.uid()).next().is_some();
         let of_guests = [Operation::Start, Operation::Recovery, Operation::Migration];
-        if of_guests.iter().any(|operation| held.contains(operation)) || targets.any(|target| target.host == host.uid())
-        {
+        if of_guests.iter().any(|operation| held.contains(operation)) || has_migration {
             let details = format_args!("{} has {held:?}", host.meta.name);
             self.checker.record_violation("no guest starts on, enters or leaves a host during its update", details);
         }
