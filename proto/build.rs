@@ -42,6 +42,8 @@ const PROTO_FILES: &[&str] = &[
     "host_storage",
     "ceph",
     "host_ceph",
+    "host_control",
+    "outage",
     "migration",
     "drain",
     "guest_cluster",

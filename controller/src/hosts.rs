@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use berth_control::ports::{BmcAccess, CallError, CpuUse, Hosts, Readable};
+use berth_control::ports::{BmcAccess, CallError, CpuUse, Handover, Hosts, Readable};
 use berth_model::Uid;
 use berth_model::ceph::{CephOrder, CephReport};
 use berth_model::failover::{BmcReading, PowerAction, WitnessCall};
 use berth_model::host::Host;
+use berth_model::session::Invitation;
 use berth_model::storage::{
     BackupAnswer, BackupCall, BackupCheck, DiskListing, DiskSearch, Peer, PoolOnHost, PoolProbe, Task, TaskStatus, Work,
 };
@@ -19,6 +20,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use crate::directory_hub::DirectoryHub;
+use crate::host_control::{self, Failure};
 use crate::peers::PeerConnector;
 use crate::storage_hosts::StorageHosts;
 
@@ -86,7 +88,24 @@ impl Hosts for GrpcHosts {
     }
 
     async fn switch_power(&self, access: &BmcAccess, action: PowerAction) -> Result<(), String> {
-        berth_bmc::switch(&access.bmc, &access.credentials.0, action).await.map_err(|error| error.to_string())
+        berth_bmc::switch(&access.bmc, &access.credentials.0, action)
+            .await
+            .map_err(|error| error.describe_for_switch(action))
+    }
+
+    async fn check_bmc(&self, access: &BmcAccess) -> Result<BmcReading, String> {
+        berth_bmc::check(&access.bmc, &access.credentials.0).await.map_err(|error| error.to_string())
+    }
+
+    async fn invite(&self, host: &Host, invitation: &Invitation) -> Result<Option<String>, CallError> {
+        match host_control::invite(&self.peers, host, invitation.clone(), String::new()).await {
+            Err(refusal @ (Failure::Expired | Failure::Untrusted(_))) => Ok(Some(refusal.to_string())),
+            answer => Ok(answer?),
+        }
+    }
+
+    async fn copy_connections(&self, to: &Host, handover: &Handover) -> Result<(), CallError> {
+        Ok(host_control::copy_connections(&self.peers, to, handover).await?)
     }
 
     async fn directory_report(&self) {

@@ -19,6 +19,7 @@ pub mod formation;
 mod grpc;
 mod guest_cluster;
 mod health;
+mod host_control;
 mod hosts;
 mod metrics;
 mod oidc_login;

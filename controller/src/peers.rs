@@ -48,8 +48,11 @@ impl PeerConnector {
 
     /// Connects to the daemon of the host with this name.
     pub(crate) async fn connect_host(&self, address: &str, name: &str) -> Result<Channel, tonic::transport::Error> {
-        let dialer = tls_connector(&self.credentials, address, ExpectedPeer::with_name(Role::Host, name));
-        default_endpoint().connect_with_connector(dialer).await
+        self.connect(address, ExpectedPeer::with_name(Role::Host, name)).await
+    }
+
+    pub(crate) async fn connect(&self, address: &str, peer: ExpectedPeer) -> Result<Channel, tonic::transport::Error> {
+        default_endpoint().connect_with_connector(tls_connector(&self.credentials, address, peer)).await
     }
 }
 

@@ -266,7 +266,7 @@ impl Config {
         self.run_dir.join("ceph")
     }
 
-    fn default_data_dir() -> PathBuf {
+    pub(crate) fn default_data_dir() -> PathBuf {
         "/var/lib/berth/hostd".into()
     }
     fn default_images_dir() -> PathBuf {

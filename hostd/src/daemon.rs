@@ -74,7 +74,7 @@ impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
         stop: CancellationToken,
         open: impl FnOnce(ClusterId) -> Result<(B, Option<Arc<HostStorage>>), StartError> + Send,
     ) -> Result<Self, StartError> {
-        let credentials = Credentials::load_files(&config.tls.ca, &config.tls.cert, &config.tls.key)?;
+        let credentials = Credentials::load_even_if_expired(&config.tls.ca, &config.tls.cert, &config.tls.key)?;
         let found = credentials.identity();
         if found.role() != Role::Host || found.name() != config.name.as_str() {
             return Err(StartError::IdentityMismatch { found: found.clone(), name: config.name.to_string() });
@@ -142,6 +142,7 @@ impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
                 jobs: handle.storage_jobs(),
             }),
             updates_dir: config.data_dir.join("updates"),
+            agent: Some(handle.clone()),
             migrations,
         };
         let serving = berth_telemetry::tasks::spawn("server", access::serve(listener, options, stop.clone()));

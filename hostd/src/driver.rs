@@ -15,7 +15,7 @@ use berth_host::migration::MigrationEvent;
 use berth_host::session::ConnectionId;
 use berth_host::shared_cpus::ThreadSplit;
 use berth_keeper::protocol::ToKeeper;
-use berth_model::session::{ToController, Trust};
+use berth_model::session::{Invitation, ToController, Trust};
 use berth_model::{Millis, Name, Uid, VmUid};
 use berth_pki::Credentials;
 use berth_rng::Rng;
@@ -77,6 +77,8 @@ pub struct Handle {
     firmware_vms: watch::Receiver<Arc<PlacedVms>>,
     controllers: watch::Receiver<ControllerInfo>,
     keeper_messages: watch::Receiver<ToKeeper>,
+    vms_without_pool: watch::Receiver<Vec<VmUid>>,
+    refusal: watch::Receiver<String>,
     loop_monitor: LoopMonitor,
     vms_shut_down: CancellationToken,
     promises: broadcast::Sender<(Uid, bool)>,
@@ -116,6 +118,24 @@ impl Handle {
             false
         };
         tokio::time::timeout(PROMISE_TIMEOUT, answer).await.unwrap_or(false)
+    }
+
+    /// Returns the VMs that need these pools.
+    pub(crate) async fn report_lost_pools(&self, pools: Vec<Uid>) -> Vec<VmUid> {
+        self.ask(Input::LostPools(pools), self.vms_without_pool.clone()).await
+    }
+
+    /// Returns [`Agent::refusal`], or nothing.
+    pub(crate) async fn invite(&self, invitation: Invitation) -> String {
+        self.ask(Input::Invited(invitation), self.refusal.clone()).await
+    }
+
+    async fn ask<T: Clone + Send + Sync>(&self, input: Input, mut answers: watch::Receiver<T>) -> T {
+        answers.mark_unchanged();
+        self.send(input).await;
+        // This fails only if the agent has stopped.
+        let _ = answers.changed().await;
+        answers.borrow().clone()
     }
 
     /// Notifies the driver that something happened to a domain. Does not block; several notifications count as one.
@@ -179,6 +199,10 @@ pub struct Driver<B> {
     writer: Writer,
     controller_list: watch::Sender<ControllerInfo>,
     keeper_messages: watch::Sender<ToKeeper>,
+    /// The answer to [`Handle::report_lost_pools`].
+    vms_without_pool: watch::Sender<Vec<VmUid>>,
+    /// The answer to [`Handle::invite`].
+    refusal: watch::Sender<String>,
     events: Arc<Notify>,
     placements: watch::Sender<Arc<Placements>>,
     thread_split: watch::Sender<ThreadSplit>,
@@ -230,7 +254,10 @@ impl<B: Backend> Driver<B> {
         let firmware_vms = watch::Sender::default();
         let promises = broadcast::Sender::new(PROMISE_QUEUE_LENGTH);
         let keeper_messages = watch::Sender::default();
+        let (vms_without_pool, refusal) = (watch::Sender::default(), watch::Sender::default());
         let handle = Handle {
+            vms_without_pool: vms_without_pool.subscribe(),
+            refusal: refusal.subscribe(),
             keeper_messages: keeper_messages.subscribe(),
             promises: promises.clone(),
             thread_split: thread_split.subscribe(),
@@ -254,6 +281,8 @@ impl<B: Backend> Driver<B> {
             writer: writers.new_writer(store, sender.clone(), metrics.clone()),
             controller_list: controllers_file,
             keeper_messages,
+            vms_without_pool,
+            refusal,
             input_sender: sender,
             events,
             placements,
@@ -310,6 +339,8 @@ impl<B: Backend> Driver<B> {
             self.metrics.set_libvirt_reachable(scanned.is_ok());
         }
         let started = Instant::now();
+        let (is_about_pools, is_invitation) =
+            (matches!(input, Input::LostPools(_)), matches!(input, Input::Invited(_)));
         let mut waiting = vec![input];
         while let Some(input) = waiting.pop() {
             let entropy = self.rng.next_u64();
@@ -317,6 +348,11 @@ impl<B: Backend> Driver<B> {
             for output in self.agent.handle(input, now(), entropy) {
                 waiting.extend(self.execute_output(output));
             }
+        }
+        if is_about_pools {
+            self.vms_without_pool.send_replace(self.agent.vms_without_pool());
+        } else if is_invitation {
+            self.refusal.send_replace(self.agent.refusal().unwrap_or_default().to_owned());
         }
         if let Some(split) = self.agent.thread_split().filter(|split| **split != *self.thread_split.borrow()) {
             self.thread_split.send_replace(split.clone());

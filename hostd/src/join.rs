@@ -11,6 +11,7 @@ use nix::unistd::geteuid;
 use serde::Serialize;
 
 use crate::config::{Config, Tls};
+use crate::ledger_store::LedgerStore;
 use crate::start_error::create_dir;
 
 /// Port on which a host listens for controllers.
@@ -95,12 +96,21 @@ impl Join {
             create_dir(dir, 0o700).with_context(|| format!("cannot create the directory {}", dir.display()))?;
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let new_member = JoinIdentity { role: Role::Host, name: name.as_str() };
+        let data_dir = existing.as_ref().map_or_else(Config::default_data_dir, |config| config.data_dir.clone());
+        let is_new_installation = !LedgerStore::exists(&data_dir);
+        let new_member = JoinIdentity { role: Role::Host, name: name.as_str(), is_new_installation };
         // The key is stored first, so that the same command can continue with it after an interruption.
         let next = tls.key.with_extension("joining");
         let request = CertificateRequest::load_or_generate(&next)?;
         let joined = berth_join::join(&self.controllers, &token, &new_member, request);
-        let JoinResult { issued, controllers, .. } = runtime.block_on(joined).map_err(describe_join_error)?;
+        let JoinResult { issued, controllers, host_uid, .. } = runtime.block_on(joined).map_err(describe_join_error)?;
+        // Before the certificate, with which the daemon would start and choose another UID.
+        if !host_uid.is_empty() {
+            let uid = host_uid.parse()?;
+            create_dir(&data_dir, 0o700)
+                .with_context(|| format!("cannot create the directory {}", data_dir.display()))?;
+            LedgerStore::open(&data_dir, || uid)?;
+        }
         issued.save_as(&tls.ca, &tls.cert, &tls.key)?;
         if existing.is_none() {
             let paths = Paths { ca: &tls.ca, cert: &tls.cert, key: &tls.key };

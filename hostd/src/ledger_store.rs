@@ -81,6 +81,10 @@ pub struct LedgerStore {
 }
 
 impl LedgerStore {
+    pub(crate) fn exists(dir: &Path) -> bool {
+        dir.join(LOG).exists()
+    }
+
     /// Opens the ledger in `dir`. If there is none, creates one with the UID that `mint` returns.
     pub fn open(dir: &Path, mint: impl FnOnce() -> HostUid) -> Result<(Self, Ledger), StoreError> {
         fs::create_dir_all(dir).map_err(io_error("cannot create", dir))?;

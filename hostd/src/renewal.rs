@@ -78,8 +78,7 @@ pub(crate) async fn maintain_certificates(
                 }
                 let Ok(left) = credentials.expires_at().duration_since(SystemTime::now()) else {
                     tracing::error!(
-                        "the host's certificate has expired and cannot be renewed; run 'berth host add NAME', and on \
-                         this host the command that it prints: {error}"
+                        "the host's certificate has expired and cannot be renewed; run 'berth host recall': {error}"
                     );
                     continue;
                 };

@@ -135,6 +135,7 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), Star
         "returning pools",
         storage::report_returning_pools(Arc::clone(backend.storage()), handle.clone()),
     );
+    tasks.spawn_endless("lost pools", storage::report_lost_pools(Arc::clone(backend.storage()), handle.clone()));
     let needed = needed_addresses::watch(backend.networks().clone(), handle.clone(), config.controllers.clone());
     tasks.spawn("needed addresses", needed);
     tasks.spawn_endless("images", images::watch_images(Arc::clone(&backend), handle));

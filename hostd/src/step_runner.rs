@@ -3,16 +3,17 @@
 //! A thread takes the next step itself. One pinned VM causes a step for each shared-CPU VM of the host, and waking a thread
 //! takes about as long as such a step.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use berth_host::agent::{Input, StepResult};
 use berth_host::backend::{Backend, BackendError};
 use berth_host::clock::BootTime;
 use berth_host::migration::MigrationAction;
 use berth_host::step::{self, Step};
+use berth_model::VmUid;
 use tokio::sync::mpsc;
 
 use crate::clock::now;
@@ -21,6 +22,10 @@ use crate::metrics::DaemonMetrics;
 /// Maximum number of steps that run at the same time; each VM has at most one. By default, libvirt processes five calls
 /// of a connection at a time. One is left for scans.
 const MAX_CONCURRENT_STEPS: usize = 4;
+/// A step that has run for this long may hang in a pool or a QEMU, and no longer counts.
+const OVERDUE_AFTER: Duration = Duration::from_secs(20);
+/// Libvirt has 20 threads, which further steps would only wait for.
+const MAX_OVERDUE_STEPS: usize = 12;
 
 #[derive(Debug)]
 pub(crate) struct StepRunner<B> {
@@ -35,6 +40,17 @@ struct Queue {
     /// Each with the time from which it must not start.
     waiting: VecDeque<(Step, Option<BootTime>)>,
     threads: usize,
+    /// When the step of each thread began.
+    running: BTreeMap<VmUid, Instant>,
+    /// Whether a task looks for overdue steps.
+    is_watched: bool,
+}
+
+impl Queue {
+    fn thread_limit(&self) -> usize {
+        let overdue = self.running.values().filter(|began_at| began_at.elapsed() >= OVERDUE_AFTER);
+        MAX_CONCURRENT_STEPS + overdue.take(MAX_OVERDUE_STEPS).count()
+    }
 }
 
 impl<B: Backend> StepRunner<B> {
@@ -51,11 +67,31 @@ impl<B: Backend> StepRunner<B> {
         }
         let mut queue = self.queue();
         queue.waiting.push_back((step, start_deadline));
-        if queue.threads < MAX_CONCURRENT_STEPS {
+        if !self.add_thread(&mut queue) && !std::mem::replace(&mut queue.is_watched, true) {
+            berth_telemetry::tasks::spawn("overdue steps", Arc::clone(self).replace_overdue_threads());
+        }
+    }
+
+    /// Returns whether the limit allows it.
+    fn add_thread(self: &Arc<Self>, queue: &mut Queue) -> bool {
+        let is_allowed = queue.threads < queue.thread_limit();
+        if is_allowed {
             queue.threads += 1;
-            drop(queue);
             let runner = Arc::clone(self);
             tokio::task::spawn_blocking(move || runner.work());
+        }
+        is_allowed
+    }
+
+    async fn replace_overdue_threads(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let mut queue = self.queue();
+            queue.is_watched = !queue.waiting.is_empty();
+            if !queue.is_watched {
+                return;
+            }
+            self.add_thread(&mut queue);
         }
     }
 
@@ -80,6 +116,7 @@ impl<B: Backend> StepRunner<B> {
             StepResult::Failed(_) => "failed",
             StepResult::Expired => "lapsed",
         };
+        self.queue().running.remove(&step.vm());
         self.metrics.record_step(step.name(), result, started.elapsed());
         self.results.blocking_send(Input::Executed(step.vm(), outcome)).is_ok()
     }
@@ -87,7 +124,8 @@ impl<B: Backend> StepRunner<B> {
     /// After `None`, the calling thread no longer counts.
     fn next_step(&self) -> Option<(Step, Option<BootTime>)> {
         let mut queue = self.queue();
-        let next = queue.waiting.pop_front();
+        let next = if queue.threads > queue.thread_limit() { None } else { queue.waiting.pop_front() };
+        queue.running.extend(next.as_ref().map(|(step, _)| (step.vm(), Instant::now())));
         queue.threads -= usize::from(next.is_none());
         next
     }

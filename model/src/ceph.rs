@@ -215,6 +215,8 @@ pub struct ClusterWork {
     pub retired_monitors: Vec<Name>,
     /// The drains that wait for Ceph, each with the name of its host.
     pub drains: Vec<(Uid, Name)>,
+    /// Whether Ceph is to wait for disks that are away, and not to copy their data elsewhere.
+    pub waits_for_disks: bool,
 }
 
 /// The answer to a [`CephOrder`].

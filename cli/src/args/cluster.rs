@@ -19,6 +19,12 @@ pub(crate) enum Verb {
         #[arg(long)]
         verify: bool,
     },
+    /// Shut down all guests in order, and switch all machines off
+    ///
+    /// When the machines have power again, the guests start by themselves, in their start order.
+    Shutdown(ShutdownArgs),
+    /// End a shutdown whose machines are still on, and let the guests start
+    Start,
     /// Manage the controllers that are members of the cluster
     #[command(subcommand)]
     Member(MemberVerb),
@@ -151,6 +157,19 @@ pub(crate) struct Replace {
     /// Return after creating the token or bundle; the member is replaced when the new controller has caught up
     #[arg(long)]
     pub(crate) no_wait: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct ShutdownArgs {
+    /// Force off the guests that still run after this time
+    #[arg(long, value_name = "SPAN", value_parser = crate::duration::parse_with_unit, default_value = "5m")]
+    pub(crate) within: std::time::Duration,
+    /// Leave the machines on; the guests stay down until 'berth cluster start'
+    #[arg(long)]
+    pub(crate) guests_only: bool,
     /// Do not ask for confirmation
     #[arg(long)]
     pub(crate) yes: bool,

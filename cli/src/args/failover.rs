@@ -62,6 +62,18 @@ pub(crate) struct SettingsArgs {
     /// Keep the capacity of this number of hosts, or of the largest rack, free of new VMs; at first: none
     #[arg(long, value_name = "none|COUNT|rack", value_parser = parse_reserve)]
     pub(crate) reserve: Option<CapacityReserve>,
+    /// How long a silent host shows no sign of life before its BMC cuts the power, 5s to 1h; at first: auto, by the lease
+    #[arg(long, value_name = "SPAN|auto", value_parser = |text: &str| parse_span_or("auto", text))]
+    pub(crate) bmc_wait: Option<Duration>,
+    /// How long a host that may be booting keeps its power, up to 1h; at first: 10m
+    #[arg(long, value_name = "SPAN", value_parser = crate::duration::parse_with_unit)]
+    pub(crate) boot_time: Option<Duration>,
+    /// What becomes of a machine that its BMC has switched off; at first: stay-off
+    #[arg(long)]
+    pub(crate) after_fence: Option<AfterFence>,
+    /// How long a protected guest waits for a pool that only its host has lost, 10s to 1d; at first: forever
+    #[arg(long, value_name = "SPAN|forever", value_parser = |text: &str| parse_span_or("forever", text))]
+    pub(crate) pool_wait: Option<Duration>,
     /// Request ID, a UUIDv7; requests with the same ID are executed only once
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<String>,
@@ -73,6 +85,14 @@ pub(crate) enum Mode {
     Lease,
     /// Only by its BMC; no host stops a VM or resets itself
     Bmc,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum AfterFence {
+    /// It waits for an operator
+    StayOff,
+    /// It is switched on when its VMs have failed over
+    PowerOn,
 }
 
 #[derive(Args, Debug)]
@@ -155,6 +175,15 @@ fn parse_limit(text: &str) -> Result<u32, String> {
         .ok()
         .filter(|count| *count > 0)
         .ok_or_else(|| format!("{text:?} is neither 'half' nor a number from 1"))
+}
+
+/// The word stands for 0, as in the API. As a time it is refused, because it would read as "at once".
+fn parse_span_or(word: &str, text: &str) -> Result<Duration, String> {
+    if text.eq_ignore_ascii_case(word) {
+        return Ok(Duration::ZERO);
+    }
+    let span = crate::duration::parse_with_unit(text)?;
+    if span.is_zero() { Err(format!("give a longer time, or '{word}'")) } else { Ok(span) }
 }
 
 fn parse_reserve(text: &str) -> Result<CapacityReserve, String> {

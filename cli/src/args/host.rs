@@ -61,6 +61,11 @@ pub(crate) enum HostVerb {
     /// Nothing is switched unless the BMC has the machine UUID that the host has reported. 'berth audit accesses' lists
     /// each switch. Protected VMs of a host that is switched off fail over; to keep them running, drain it first.
     Power(Power),
+    /// Call hosts back that are on, but have an expired certificate or do not know a restored cluster
+    Recall {
+        /// Names of the hosts; default: all that are not alive
+        names: Vec<String>,
+    },
     /// Confirm that a host is dead, so that its VMs are started on other hosts
     #[command(long_about = CONFIRM_DEAD)]
     ConfirmDead {

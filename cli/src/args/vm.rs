@@ -98,10 +98,16 @@ pub(crate) enum Verb {
         #[arg(long, value_name = "UUID")]
         request_id: Option<String>,
     },
-    /// Start a VM
-    Start(VmChangeArgs),
-    /// Shut a VM down; it keeps its disk and its placement
-    Stop(StopArgs),
+    /// Start a VM, or several in their start order
+    Start(VmSelection),
+    /// Shut a VM down, or several; each keeps its disk and its placement
+    Stop {
+        #[command(flatten)]
+        vms: VmSelection,
+        /// Kill the guest immediately; data that it has not written to its disk is lost
+        #[arg(long)]
+        force: bool,
+    },
     /// Restart a VM
     Restart(StopArgs),
     /// Rename a stopped VM; its guest gets the new hostname at the next start
@@ -410,6 +416,40 @@ pub(crate) struct DeleteArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub(crate) yes: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VmSelection {
+    /// Name of the VM
+    #[arg(required_unless_present = "selector")]
+    pub(crate) name: Option<String>,
+    /// All VMs of the project whose labels match, such as app=web,tier!=cache
+    #[arg(short = 'l', long, value_name = "SELECTOR", conflicts_with_all = ["name", "expected_uid", "expected_revision", "request_id"])]
+    pub(crate) selector: Option<String>,
+    /// Fail unless the VM has this UID
+    #[arg(long, value_name = "UID")]
+    pub(crate) expected_uid: Option<String>,
+    /// Fail unless the VM is at this revision
+    #[arg(long, value_name = "REVISION")]
+    pub(crate) expected_revision: Option<u64>,
+    /// Request ID, a UUIDv7; requests with the same ID are executed only once
+    #[arg(long, value_name = "UUID")]
+    pub(crate) request_id: Option<String>,
+    #[command(flatten)]
+    pub(crate) waiting: WaitArgs,
+}
+
+impl VmSelection {
+    /// None with a selector.
+    pub(crate) fn one(&self) -> Option<VmChangeArgs> {
+        Some(VmChangeArgs {
+            name: self.name.clone()?,
+            expected_uid: self.expected_uid.clone(),
+            expected_revision: self.expected_revision,
+            request_id: self.request_id.clone(),
+            waiting: self.waiting,
+        })
+    }
 }
 
 #[derive(Args, Debug)]

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::follow::MIN_POLL_INTERVAL;
 use super::request::{plain_write, send};
 use super::{Session, require_field};
-use crate::args::failover::{DisarmArgs, Mode, SettingsArgs, Verb};
+use crate::args::failover::{AfterFence, DisarmArgs, Mode, SettingsArgs, Verb};
 use crate::client::{Channel, MAX_RESPONSE_BYTES, RequestKind};
 use crate::duration::to_millis;
 use crate::exit::ExitStatus;
@@ -89,13 +89,30 @@ async fn update(
     request_id: Option<&str>,
     request: v1::UpdateFailoverSettingsRequest,
 ) -> Result<v1::FailoverSettingsAnswer, Failure> {
+    let is_about_outages =
+        request.bmc_wait_ms.or(request.boot_time_ms).or(request.pool_wait_ms).is_some() || request.powers_on.is_some();
+    if is_about_outages && settings_of(&get(session, 0).await?)?.bmc_wait_ms == 0 {
+        return Err(
+            Failure::failed("the controller would ignore one of these options").hint("upgrade it to release 0.4")
+        );
+    }
     let (write, kind) = plain_write(request_id, check_command());
     let request = v1::UpdateFailoverSettingsRequest { write, ..request };
     send!(session, &kind, service_client, update_failover_settings, request)
 }
 
 fn update_request(args: &SettingsArgs) -> v1::UpdateFailoverSettingsRequest {
-    let SettingsArgs { mode, lease_time, max_fenced, reserve, request_id: _ } = args;
+    let SettingsArgs {
+        mode,
+        lease_time,
+        max_fenced,
+        reserve,
+        bmc_wait,
+        boot_time,
+        after_fence,
+        pool_wait,
+        request_id: _,
+    } = args;
     let mode = match mode {
         None => v1::FailoverMode::Unspecified,
         Some(Mode::Lease) => v1::FailoverMode::Lease,
@@ -107,6 +124,10 @@ fn update_request(args: &SettingsArgs) -> v1::UpdateFailoverSettingsRequest {
         lease_ms: lease_time.map(to_millis),
         max_fenced: *max_fenced,
         reserve: reserve.map(Into::into),
+        bmc_wait_ms: bmc_wait.map(to_millis),
+        boot_time_ms: boot_time.map(to_millis),
+        powers_on: after_fence.map(|word| word == AfterFence::PowerOn),
+        pool_wait_ms: pool_wait.map(to_millis),
     }
 }
 

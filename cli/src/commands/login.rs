@@ -118,7 +118,7 @@ pub(super) async fn run(global: &Global, printer: &mut Printer, login: Login) ->
     }
     let place = LoginTarget::find(global, login.context)?;
     place.prepare(token.pin)?;
-    let identity = JoinIdentity { role: Role::Operator, name: "" };
+    let identity = JoinIdentity { role: Role::Operator, name: "", is_new_installation: false };
     let to_failure = |error: &dyn std::fmt::Display| Failure::failed(error.to_string());
     // If it is interrupted after this point, the same command continues with the same key.
     let next = place.dir.join("key.joining");

@@ -366,8 +366,8 @@ async fn run_vm(session: Session<'_>, verb: vm_args::Verb) -> Result<ExitStatus,
             history::show_at_revision(session, v1::ObjectKind::Vm, name, revision).await
         }
         vm_args::Verb::Adopt { uid, host, request_id } => vm::adopt::run(session, uid, host, request_id).await,
-        vm_args::Verb::Start(change) => Box::pin(vm::start::run(session, change)).await,
-        vm_args::Verb::Stop(change) => vm::stop::run(session, change).await,
+        vm_args::Verb::Start(vms) => Box::pin(vm::selected::start(session, vms)).await,
+        vm_args::Verb::Stop { vms, force } => Box::pin(vm::selected::stop(session, vms, force)).await,
         vm_args::Verb::Restart(change) => vm::restart::run(session, change).await,
         vm_args::Verb::Rename(rename) => vm::rename::run(session, rename).await,
         vm_args::Verb::Reset(change) => vm::reset::run(session, change).await,
@@ -400,6 +400,7 @@ async fn run_host(session: Session<'_>, verb: HostVerb) -> Result<ExitStatus, Fa
         HostVerb::Events { name, limit } => host::events::run(session, name, limit).await,
         HostVerb::Bmc(verb) => Box::pin(host::bmc::run(session, verb)).await,
         HostVerb::Power(args) => Box::pin(host::bmc::power(session, args)).await,
+        HostVerb::Recall { names } => Box::pin(host::recall::run(session, names)).await,
         HostVerb::Capacity { name } => host::capacity::run(session, name).await,
         HostVerb::Usage { name, range } => usage::show_host(session, name, &range).await,
         HostVerb::Update(update) => Box::pin(host::update::run(session, *update)).await,

@@ -82,6 +82,13 @@ async fn create_token(session: &mut Session<'_>, request: TokenRequest<'_>) -> R
     Ok(token)
 }
 
+/// A join token that a controller passes to this host at once.
+pub(super) async fn create_recall_token(session: &mut Session<'_>, host: &str) -> Result<Token, Failure> {
+    let purpose = Purpose::Join(v1::IdentityRef { role: v1::IdentityRole::Host.into(), name: host.into() });
+    let (about, valid_for) = (format!("recall-{host}"), Duration::from_secs(120));
+    create_token(session, TokenRequest { name: None, about: &about, purpose, hosts: 1, valid_for }).await
+}
+
 /// Creates a join token, and prints the command that uses it.
 pub(super) async fn create_join_token(
     mut session: Session<'_>,

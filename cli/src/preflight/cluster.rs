@@ -36,10 +36,11 @@ pub(crate) async fn check_cluster(cluster: &Cluster<'_>, now_ms: impl Fn() -> u6
         MachineRole::Controller => Role::Controller,
     };
     let started = now_ms();
-    let answer = match berth_join::check(controllers, token, &JoinIdentity { role, name }).await {
-        Ok(answer) => answer,
-        Err(error) => return vec![refusal(&error)],
-    };
+    let answer =
+        match berth_join::check(controllers, token, &JoinIdentity { role, name, is_new_installation: false }).await {
+            Ok(answer) => answer,
+            Err(error) => return vec![refusal(&error)],
+        };
     let v1::CheckJoinResponse { cluster, controllers, time_ms, kernels } = answer;
     let middle = u64::midpoint(started, now_ms());
     vec![

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use berth_model::Bytes;
 use berth_view::failover::{
     BmcView, FailoverExplanationView, FailoverHostView, FailoverSettingsView, FailoverStatusView, HostFailoverView,
-    PowerView, ReservedResourceView, StrandedVmView, WorstCaseView,
+    OutageSettingsView, PowerView, ReservedResourceView, StrandedVmView, WorstCaseView,
 };
 
 use super::table::{Cell, Table, Tone, single_line};
@@ -37,7 +37,7 @@ pub(crate) fn settings(settings: &FailoverSettingsView) -> String {
 }
 
 fn settings_rows(settings: &FailoverSettingsView) -> Vec<(&'static str, String)> {
-    let FailoverSettingsView { mode, lease_ms, max_fenced, reserve, suspended_until } = settings;
+    let FailoverSettingsView { mode, lease_ms, max_fenced, reserve, suspended_until, outages } = settings;
     let state = match suspended_until {
         _ if mode == "Off" => "off".to_owned(),
         None => format!("on, mode {}", mode.to_lowercase()),
@@ -50,12 +50,21 @@ fn settings_rows(settings: &FailoverSettingsView) -> Vec<(&'static str, String)>
         "1" => "the largest host".to_owned(),
         count => format!("the {count} largest hosts"),
     };
-    vec![
+    let mut rows = vec![
         ("Failover", state),
         ("Lease time", seconds(*lease_ms)),
         ("Max fenced", format!("{limit} within 5 minutes")),
         ("Reserve", reserve),
-    ]
+    ];
+    if let Some(OutageSettingsView { bmc_wait_ms, is_bmc_wait_set, boot_time_ms, powers_on, pool_wait_ms }) = *outages {
+        rows.extend([
+            ("BMC wait", seconds(bmc_wait_ms) + if is_bmc_wait_set { "" } else { ", by the lease" }),
+            ("Boot time", seconds(boot_time_ms)),
+            ("After fence", if powers_on { "power on" } else { "stay off" }.to_owned()),
+            ("Pool wait", if pool_wait_ms == 0 { "forever".to_owned() } else { seconds(pool_wait_ms) }),
+        ]);
+    }
+    rows
 }
 
 pub(crate) fn status(status: &FailoverStatusView, all: bool, style: Style) -> String {
@@ -125,6 +134,7 @@ fn host_table(hosts: &[FailoverHostView], max_rows: usize, style: Style) -> Stri
         let FailoverHostView { name, liveness, protected_vms, failover, obstacle } = host;
         let notes = [
             fence_text(failover, style),
+            (!failover.turned_away.is_empty()).then(|| format!("turned away: {}", failover.turned_away)),
             (*protected_vms > 0 && !obstacle.is_empty()).then(|| format!("not fenced: {obstacle}")),
             (!failover.keeper_failure.is_empty()).then(|| format!("keeper: {}", failover.keeper_failure)),
             failover.bmc.as_ref().filter(|bmc| !bmc.failure.is_empty()).map(|bmc| format!("BMC: {}", bmc.failure)),
@@ -174,6 +184,8 @@ fn fence_text(failover: &HostFailoverView, style: Style) -> Option<String> {
     let delay = failover.delay.as_deref().map(|delay| match delay {
         "StillCounting" => "cut off, but it still counts in its pool and keeps its VMs".to_owned(),
         "NoWitness" => "no other host can reach its counter, so it keeps its VMs".to_owned(),
+        "MayBeBooting" => "it may be booting, so it keeps its power for the boot time".to_owned(),
+        "NoPlace" => "none of its VMs could start elsewhere, so it keeps its power".to_owned(),
         other => other.to_owned(),
     });
     fence.into_iter().chain(delay).reduce(|fence, delay| format!("{fence}; {delay}"))
@@ -197,6 +209,7 @@ pub(crate) fn host_section(failover: &HostFailoverView, style: Style) -> String 
     rows.push(("Machine UUID", single_line(text_or_dash(machine_uuid))));
     rows.push(("BMC", bmc.as_ref().map_or_else(|| "-".to_owned(), bmc_line)));
     rows.extend(fence_text(failover, style).map(|text| ("Fence", text)));
+    rows.extend((!failover.turned_away.is_empty()).then(|| ("Turned away", single_line(&failover.turned_away))));
     section("Failover", &rows)
 }
 
@@ -239,4 +252,15 @@ pub(crate) fn power(PowerView { host, power, action }: &PowerView) -> String {
         Some(action) if action.to_lowercase() == power => format!("host {host} was {power} already\n"),
         Some(action) => format!("host {host} was {power}; its BMC switches it {}\n", action.to_lowercase()),
     }
+}
+
+/// One line for each machine. An empty problem means success.
+pub(crate) fn outcomes(problems: &BTreeMap<String, String>, success: &str, failure: &str) -> String {
+    let mut text = String::new();
+    for (name, problem) in problems {
+        let outcome =
+            if problem.is_empty() { success.to_owned() } else { format!("{failure}: {}", single_line(problem)) };
+        let _ = writeln!(text, "{name} {outcome}");
+    }
+    text
 }

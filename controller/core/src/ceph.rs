@@ -80,6 +80,7 @@ fn cluster_work(view: &Cluster, ceph: &Ceph) -> ClusterWork {
     ClusterWork {
         creates_pool: ceph.stage == CephStage::NeedsDisks && ceph.domain_count() >= Ceph::COPIES,
         retired_monitors: ceph.retired_monitors.clone(),
+        waits_for_disks: view.shutdown().is_some(),
         drains: drains
             .iter()
             .take(MAX_DRAINS_PER_ORDER)

@@ -56,6 +56,10 @@ pub(crate) struct SentSet {
     /// VMs that were left out because their user data cannot be decrypted. That can change without any change in the
     /// state.
     unreadable: BTreeSet<VmUid>,
+    /// Whether the state does not know the present boot of the host yet, and so lacks the holds that follow from it.
+    pub(crate) is_boot_unknown: bool,
+    /// VMs that were sent with such a hold in advance.
+    held_in_advance: BTreeSet<VmUid>,
 }
 
 /// Difference to what was sent before.
@@ -88,7 +92,10 @@ impl SentSet {
             let migrating = view.migrations_under_way_on(host).map(|migration| migration.vm);
             evictions.iter().map(|ended| ended.vm).chain(view.vms_on(host).map(|vm| vm.uid())).chain(migrating)
         };
-        let unopened = std::mem::take(&mut self.unreadable);
+        let mut unopened = std::mem::take(&mut self.unreadable);
+        if !self.is_boot_unknown {
+            unopened.append(&mut self.held_in_advance);
+        }
         let vms: BTreeSet<VmUid> = match changed_vms {
             ChangedVms::Some(vms) if is_known => vms.iter().copied().chain(unopened).collect(),
             ChangedVms::Some(_) | ChangedVms::All => all().chain(self.vms.iter().copied()).collect(),
@@ -98,8 +105,14 @@ impl SentSet {
             // No VM is placed on a host that may still run it because of an eviction.
             let placed = view.vms.get(&vm).and_then(|vm| Some((vm, placement_on(view, vm, host)?)));
             let entry = match (placed, evictions.iter().find(|ended| ended.vm == vm)) {
-                (Some((vm, placement)), _) => build_entry(view, vm, placement, incarnation, seal).map(Some),
-                (None, Some(Eviction { vm, stamp, resources: _, volumes: _, with_disk })) => {
+                (Some((vm, mut placement)), _) => {
+                    if self.is_boot_unknown && view.takes_turn(vm) {
+                        placement.storage.job.get_or_insert(vm.meta.uid);
+                        self.held_in_advance.insert(vm.uid());
+                    }
+                    build_entry(view, vm, placement, incarnation, seal).map(Some)
+                }
+                (None, Some(Eviction { vm, stamp, resources: _, volumes: _, with_disk, has_ended: _ })) => {
                     let with_disk = *with_disk && !view.keeps_boot_disk(*vm, host);
                     Ok(Some(DesiredEntry::Absent(Absent { vm: *vm, stamp: *stamp, with_disk })))
                 }
@@ -182,7 +195,7 @@ pub fn affected_hosts(view: &Cluster, change: &Change) -> Vec<(HostUid, ChangedV
 
 /// The parts of a host that decide its start lease and the order for its keeper.
 fn lease_relevant_fields(host: &Host) -> impl PartialEq {
-    (host.liveness, &host.failover.guard, host.failover.fence)
+    (host.liveness, &host.boot, &host.failover.guard, host.failover.fence)
 }
 
 /// The parts of a host that the other host of a migration is told.
@@ -205,8 +218,9 @@ fn host_relevant_fields(vm: &Vm) -> impl PartialEq {
         observed: _,
         protected_since: _,
         evicted_run: _,
+        hold,
     } = vm;
-    let counters = (*restart_count, *power, *plug_count);
+    let counters = (*restart_count, *power, *plug_count, *hold);
     (&meta.project, &meta.name, meta.is_deleting(), spec, counters, nics, assignment)
 }
 
@@ -282,7 +296,8 @@ fn build_entry(
         machine: machine.clone(),
     };
     let migration = migration::build_order(view, vm, host);
-    let desired = DesiredVm { placed, stamp, grace: *grace, power: vm.power, plug_count: vm.plug_count, migration };
+    let desired =
+        DesiredVm { placed, stamp, grace: *grace, power: vm.ordered_power(), plug_count: vm.plug_count, migration };
     Ok(DesiredEntry::Present(Box::new(Present { host, desired, seed_data, storage })))
 }
 

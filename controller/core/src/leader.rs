@@ -20,8 +20,11 @@ mod drains;
 mod duty;
 mod fencing;
 mod guards;
+mod handovers;
 mod images;
+mod invitations;
 mod jobs;
+mod lost_pools;
 mod memory_relief;
 mod migrations;
 mod placement;
@@ -32,6 +35,7 @@ mod renewals;
 mod request;
 mod run;
 mod search;
+mod start_order;
 mod state_backups;
 mod streams;
 mod take_overs;
@@ -47,6 +51,7 @@ use crate::update::UpdatePort;
 
 pub use agenda::{Agenda, AnyDuty, DutyId, Turn};
 pub use duty::{Context, Duty, Services, Step};
+pub(crate) use lost_pools::wait_for_pool;
 pub use request::{BmcCall, HostCall, PortCall, Proposed, Reply, Request};
 pub use run::run;
 pub use streams::{DirectoryInbox, DirectoryLink, DirectoryMessage, NewStream};
@@ -75,6 +80,9 @@ pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLi
         AnyDuty::new(time_checks::TimeChecks::default()),
         AnyDuty::new(memory_relief::MemoryRelief::default()),
         AnyDuty::new(take_overs::TakeOvers::default()),
+        AnyDuty::new(invitations::Invitations::new(now)),
+        AnyDuty::new(lost_pools::LostPools::default()),
+        AnyDuty::new(start_order::StartsAndStops::default()),
     ]
 }
 

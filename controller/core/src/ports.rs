@@ -8,6 +8,7 @@ use berth_model::ceph::{CephOrder, CephReport};
 use berth_model::failover::{Bmc, BmcReading, PowerAction, WitnessCall};
 use berth_model::host::Host;
 use berth_model::image::Sha256Digest;
+use berth_model::session::Invitation;
 use berth_model::session::UserData;
 use berth_model::storage::{
     BackupAnswer, BackupCall, BackupCheck, DiskListing, DiskLocation, DiskSearch, Peer, PoolOnHost, PoolProbe, Task,
@@ -127,6 +128,15 @@ impl BmcAccess {
     }
 }
 
+/// A load balancer that leaves a living host.
+#[derive(Clone, Debug)]
+pub struct Handover {
+    pub from: std::sync::Arc<Host>,
+    pub address: IpAddr,
+    /// That of its endpoints.
+    pub subnet: ipnet::IpNet,
+}
+
 /// The hosts, apart from their sessions. Every call to a host has a timeout.
 #[async_trait]
 pub trait Hosts: Send + Sync + 'static {
@@ -153,6 +163,21 @@ pub trait Hosts: Send + Sync + 'static {
 
     /// The error is a clause with the BMC as its subject, and the same each time that it has the same cause.
     async fn read_bmc(&self, access: &BmcAccess) -> Result<BmcReading, String>;
+
+    /// The same, but it also fails for a BMC that shows that it would not switch.
+    async fn check_bmc(&self, access: &BmcAccess) -> Result<BmcReading, String> {
+        self.read_bmc(access).await
+    }
+
+    /// Tells a host where the leader is. Returns why the two turn each other away, if they do.
+    async fn invite(&self, _host: &Host, _invitation: &Invitation) -> Result<Option<String>, CallError> {
+        Err(CallError::Unsupported("these hosts take no invitations".into()))
+    }
+
+    /// Gives a host the connections that another one tracks for a load balancer.
+    async fn copy_connections(&self, _to: &Host, _handover: &Handover) -> Result<(), CallError> {
+        Err(CallError::Unsupported("these hosts track no connections".into()))
+    }
 
     /// Returns when the BMC has accepted the request.
     async fn switch_power(&self, access: &BmcAccess, action: PowerAction) -> Result<(), String>;

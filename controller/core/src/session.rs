@@ -72,8 +72,8 @@ pub enum SessionRefusal {
     },
     /// The name of the host belongs to another host.
     #[error(
-        "the name {name:?} belongs to host {owner_uid}; restore the data directory of that host, or give this host \
-         another name"
+        "the name {name:?} belongs to host {owner_uid}; restore the data directory of that host, or run 'berth host \
+         remove {name}' and let this one join again, or give it another name"
     )]
     NameTaken {
         name: Name,
@@ -292,6 +292,7 @@ impl HostSession {
         let changed_vms = if is_first || is_behind { &ChangedVms::All } else { changed_vms };
         let (sent_at, desired) = self.last_sent_set.get_or_insert_default();
         *sent_at = revision;
+        desired.is_boot_unknown = view.hosts.get(&host).is_some_and(|stored| stored.boot != self.facts.boot_id);
         let DesiredSetDelta { entries, removed: forgotten, unreadable: unopened } =
             desired.update(view, host, changed_vms, seal);
         let message = if is_first {

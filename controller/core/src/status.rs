@@ -5,8 +5,9 @@ use berth_model::host::{Host, Liveness};
 use berth_model::mobility::{Migration, MigrationState};
 use berth_model::storage::{CopyMethod, JobAction, PoolKind, Provenance};
 use berth_model::vm::{
-    Accelerator, AddressSource, Assignment, DetachingDevice, DeviceKey, DomainState, GuestAddress, NotStartedReason,
-    Observed, RunEnd, RunHistory, RunStrategy, SeenAddress, StopReason, Vm, VmPhase, VmStatus, should_start,
+    Accelerator, AddressSource, Assignment, DetachingDevice, DeviceKey, DomainState, GuestAddress, Hold,
+    NotStartedReason, Observed, RunEnd, RunHistory, RunStrategy, SeenAddress, StopReason, Vm, VmPhase, VmStatus,
+    should_start,
 };
 use berth_model::volume::Volume;
 use berth_model::{Condition, ConditionStatus, HostUid, Timestamp};
@@ -121,7 +122,13 @@ fn phase_and_message(vm: &Vm, host: Option<&Host>) -> (VmPhase, String) {
     };
     let problem = observed.trouble.as_ref().map_or_else(String::new, |(reason, text)| with_error_code(reason, text));
     let is_halted = vm.effective_run_strategy() == RunStrategy::Halted;
+    if let Some((phase, message)) = held_phase_and_message(vm, observed).filter(|_| !is_halted) {
+        return (phase, message.into());
+    }
     match observed.state {
+        DomainState::Running if !is_halted && observed.has_trouble(Observed::HUNG_REASON) => {
+            (VmPhase::Unknown, problem)
+        }
         DomainState::Running if is_halted => (VmPhase::Stopping, problem),
         DomainState::Running if observed.restart_count < vm.restart_count => {
             (VmPhase::Stopping, "a restart was requested".into())
@@ -138,6 +145,19 @@ fn phase_and_message(vm: &Vm, host: Option<&Host>) -> (VmPhase, String) {
         DomainState::Stopped(reason) => stopped_phase_and_message(vm, observed, reason, problem),
         DomainState::Panicked => stopped_phase_and_message(vm, observed, StopReason::Panicked, problem),
     }
+}
+
+fn held_phase_and_message(vm: &Vm, observed: &Observed) -> Option<(VmPhase, &'static str)> {
+    let is_down = matches!(observed.state, DomainState::Stopped(_));
+    Some(match vm.hold? {
+        Hold::LostPool(_) => {
+            (VmPhase::Stopping, "its host has lost one of its pools, and gives it up; it then starts elsewhere")
+        }
+        Hold::Shutdown { .. } if is_down => (VmPhase::Stopped, "the cluster has shut down; see 'berth cluster start'"),
+        Hold::Shutdown { .. } => (VmPhase::Stopping, "the cluster shuts down"),
+        Hold::Turn if observed.state.is_active() && observed.state != DomainState::Starting => return None,
+        Hold::Turn => (VmPhase::Starting, "it waits for its turn in the start order; 'berth vm start' starts it now"),
+    })
 }
 
 /// Reasons for which a host delays a start that end without an operator: it requests its start lease, restarts, scans or

@@ -100,7 +100,7 @@ impl Join {
         create_private_dir(&tls)?;
         // If the command is interrupted from here on, repeating it continues with the same key.
         let request = CertificateRequest::load_or_generate(&tls.join("key.joining"))?;
-        let new_member = JoinIdentity { role: Role::Controller, name: name.as_str() };
+        let new_member = JoinIdentity { role: Role::Controller, name: name.as_str(), is_new_installation: false };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let joined = runtime.block_on(berth_join::join(&self.controllers, &token.parse()?, &new_member, request));
         let JoinResult { issued, member, .. } = joined.map_err(describe_join_error)?;

@@ -56,6 +56,7 @@ write_requests! {
     v1::RestoreSnapshotRequest, v1::DeleteSnapshotRequest, v1::CancelJobRequest,
     v1::RestoreBackupRequest, v1::VerifyBackupRequest,
     v1::UpdateFailoverSettingsRequest, v1::SuspendFailoverRequest, v1::ResumeFailoverRequest, v1::SetBmcRequest,
+    v1::BeginShutdownRequest, v1::PowerOffClusterRequest, v1::EndShutdownRequest,
     v1::RemoveBmcRequest,
     v1::ConfigureUpdatesRequest, v1::StartRolloutRequest, v1::SteerRolloutRequest,
     v1::CreateLoginLinkRequest, v1::EndSessionRequest,
@@ -139,7 +140,7 @@ read_requests! {
     v1::GetMigrationRequest, v1::ListMigrationsRequest, v1::GetMigrationPolicyRequest, v1::ListMigrationPoliciesRequest,
     v1::GetClusterMobilityRequest, v1::GetFailoverSettingsRequest, v1::GetFailoverStatusRequest,
     v1::GetGuestClusterRequest, v1::ListGuestClustersRequest, v1::ListEtcdBackupsRequest,
-    v1::ExplainFailoverRequest, v1::GetBmcRequest, v1::GetPowerRequest, v1::ListHostEventsRequest,
+    v1::ExplainFailoverRequest, v1::GetBmcRequest, v1::GetPowerRequest, v1::GetShutdownRequest, v1::ListHostEventsRequest,
     v1::ListSnapshotsRequest, v1::ExportSnapshotRequest, v1::GetJobRequest, v1::ListJobsRequest,
     v1::GetNetworkObjectRequest, v1::ListNetworkObjectsRequest, v1::TraceConnectionRequest,
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use berth_control::Consistency;
 use berth_control::credentials::PresentedToken;
+use berth_control::failover::hosts::uid_after_reinstalling;
 use berth_model::{Actor, ActorRole, Revision};
 use berth_pki::{Identity, Role, Token, Validity};
 use berth_proto::convert::identity_from_wire;
@@ -95,7 +96,7 @@ impl Service {
 impl CertificateService for Service {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         let client_address = auth::client_address(&request);
-        let v1::JoinRequest { token, who: subject, request } = request.into_inner();
+        let v1::JoinRequest { token, who: subject, request, is_new_installation } = request.into_inner();
         let token: Token = token.parse().map_err(|issue_error| error::invalid_token(&issue_error))?;
         let subject = identity_from_wire(subject.ok_or_else(|| error::missing("who"))?, "who")
             .map_err(|issue_error| error::malformed(&issue_error))?;
@@ -107,8 +108,12 @@ impl CertificateService for Service {
             let _ = tokio::time::timeout(AUTHORITY_TIMEOUT, self.0.cluster_handle.wait_authority_change(None)).await;
             view = self.0.cluster_handle.applied_state();
         }
+        let is_named_by_token = named.as_ref() == Some(&subject.name);
         let subject =
             if subject.name.is_empty() { Actor { name: named.unwrap_or_default(), ..subject } } else { subject };
+        let is_reinstalled = is_new_installation && is_named_by_token && subject.role == berth_model::ActorRole::Host;
+        let host_uid =
+            if is_reinstalled { uid_after_reinstalling(&view, &subject.name).map_err(error::status)? } else { None };
         let cluster = view.info.map(|info| info.id.to_string()).unwrap_or_default();
         let certified = Identity::new(cluster, authority::certificate_role(subject.role), &*subject.name).map_err(
             |issue_error| to_status(Code::InvalidArgument, "BE-1001", format!("who.name: {issue_error}"), None),
@@ -145,6 +150,7 @@ impl CertificateService for Service {
             certificate: Some(self.issue(&joined.view, &certified, address.as_deref(), &request, validity, epoch)?),
             controllers: self.controller_addresses(),
             member,
+            host_uid: host_uid.map(|uid| uid.to_string()).unwrap_or_default(),
         }))
     }
 

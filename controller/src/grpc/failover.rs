@@ -1,6 +1,8 @@
 //! API service for failover, and for the BMCs of hosts.
 
 mod power;
+mod recall;
+mod shutdown;
 mod status;
 
 use std::sync::Arc;
@@ -62,19 +64,33 @@ fn bmc_answer(host: Option<&Arc<Host>>, revision: u64, request_id: String) -> Re
 }
 
 fn update_request(request: &v1::UpdateFailoverSettingsRequest) -> Result<UpdateFailover, ConvertError> {
-    let v1::UpdateFailoverSettingsRequest { write: _, mode, lease_ms, max_fenced, reserve } = request;
+    let v1::UpdateFailoverSettingsRequest {
+        write: _,
+        mode,
+        lease_ms,
+        max_fenced,
+        reserve,
+        bmc_wait_ms,
+        boot_time_ms,
+        powers_on,
+        pool_wait_ms,
+    } = request;
     let reserve = reserve.map(CapacityReserve::try_from).transpose().map_err(|inner| inner.within_field("reserve"))?;
     Ok(UpdateFailover {
         mode: failover_mode_from_wire(*mode)?,
         lease: lease_ms.map(Millis),
         max_fenced: *max_fenced,
         reserve,
+        bmc_wait: bmc_wait_ms.map(Millis),
+        boot_time: boot_time_ms.map(Millis),
+        powers_on: *powers_on,
+        pool_wait: pool_wait_ms.map(Millis),
     })
 }
 
 fn reject_preconditions(write: Option<&v1::Write>) -> Result<(), Status> {
     if write.is_some_and(|write| write.expected_uid.is_some() || write.expected_revision.is_some()) {
-        return Err(error::status(Error::invalid("BE-1007", "write: a suspension takes no precondition")));
+        return Err(error::status(Error::invalid("BE-1007", "write: this request takes no precondition")));
     }
     Ok(())
 }
@@ -178,6 +194,41 @@ impl FailoverService for Service {
         let target = host::target(write.as_ref(), host);
         let done = self.context.cluster_handle.remove_bmc(&caller, &target).await.map_err(error::status)?;
         Ok(bmc_answer(done.host(), done.revision.0, id))
+    }
+
+    async fn recall_host(
+        &self,
+        request: Request<v1::RecallHostRequest>,
+    ) -> Result<Response<v1::RecallHostAnswer>, Status> {
+        recall::run(&self.context, request).await.map(Response::new)
+    }
+
+    async fn begin_shutdown(
+        &self,
+        request: Request<v1::BeginShutdownRequest>,
+    ) -> Result<Response<v1::ShutdownAnswer>, Status> {
+        shutdown::begin(&self.context, request).await.map(Response::new)
+    }
+
+    async fn get_shutdown(
+        &self,
+        request: Request<v1::GetShutdownRequest>,
+    ) -> Result<Response<v1::ShutdownAnswer>, Status> {
+        shutdown::get(&self.context, request).await.map(Response::new)
+    }
+
+    async fn power_off_cluster(
+        &self,
+        request: Request<v1::PowerOffClusterRequest>,
+    ) -> Result<Response<v1::PowerOffClusterAnswer>, Status> {
+        shutdown::power_off(&self.context, request).await.map(Response::new)
+    }
+
+    async fn end_shutdown(
+        &self,
+        request: Request<v1::EndShutdownRequest>,
+    ) -> Result<Response<v1::ShutdownAnswer>, Status> {
+        shutdown::end(&self.context, request).await.map(Response::new)
     }
 
     async fn get_power(&self, request: Request<v1::GetPowerRequest>) -> Result<Response<v1::PowerAnswer>, Status> {

@@ -54,6 +54,11 @@ impl PeerService for Service {
         Ok(Response::new(super::system::describe_own(&self.0)))
     }
 
+    async fn power_off(&self, _: Request<v1::MachinePowerOff>) -> Result<Response<v1::MachinePowerOff>, Status> {
+        berth_telemetry::supervisor::request_power_off().map_err(Status::failed_precondition)?;
+        Ok(Response::new(v1::MachinePowerOff {}))
+    }
+
     async fn order_update(
         &self,
         request: Request<Streaming<v1::OrderUpdateInput>>,

@@ -125,6 +125,8 @@ pub struct Cluster {
     pub(crate) bookings: OrdMap<HostUid, Arc<HostBookings>>,
     /// Index: VMs that wait for a placement.
     pub(crate) waiting_vms: OrdMap<VmUid, ()>,
+    /// Index: VMs with a hold.
+    pub(crate) held_vms: OrdSet<VmUid>,
     /// Index: VMs that hosts list as orphans, or that were evicted from them.
     pub(crate) unfenced_hosts: OrdMap<VmUid, OrdSet<HostUid>>,
     /// Index: hosts that have not reported their VMs since a restore from a backup.
@@ -553,6 +555,10 @@ impl Cluster {
             (Some(vm), None) => drop(self.waiting_vms.remove(&vm.uid())),
             (None, None) => {}
         }
+        if let Some(vm) = before.filter(|vm| vm.hold.is_some()) {
+            self.held_vms.remove(&vm.uid());
+        }
+        self.held_vms.extend(after.filter(|vm| vm.hold.is_some()).map(Vm::uid));
     }
 }
 

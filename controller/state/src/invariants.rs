@@ -69,6 +69,9 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
     if let Some(uid) = cluster.waiting_vms.keys().find(|uid| !cluster.vms.contains_key(*uid)) {
         broken.push(format!("VM {uid} is in the index of waiting VMs, but does not exist"));
     }
+    if !cluster.held_vms.iter().copied().eq(cluster.vms.values().filter(|vm| vm.hold.is_some()).map(|vm| vm.uid())) {
+        broken.push("the index of held VMs differs from their holds".into());
+    }
     check_hosts(cluster, &mut broken);
     check_networks(cluster, &mut broken);
     check_volumes(cluster, &mut broken);

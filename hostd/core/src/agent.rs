@@ -18,6 +18,7 @@ mod io;
 mod keeper_link;
 mod machine_facts;
 mod migrations;
+mod outages;
 mod reporting;
 mod scan_results;
 mod step_results;
@@ -316,6 +317,8 @@ impl Agent {
             Input::HostShutdown => self.begin_host_shutdown(now),
             Input::DrainAndShutDown(limit) => self.begin_last_drain(limit, now),
             Input::PoolReturned => self.retry_failed_starts(None),
+            Input::LostPools(pools) => self.note_lost_pools(&pools),
+            Input::Invited(invitation) => self.follow_invitation(invitation, now, &mut effects),
             Input::Drain => {
                 self.draining = true;
                 self.session.close(&mut effects);

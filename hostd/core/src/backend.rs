@@ -45,6 +45,19 @@ pub struct ObservedDomain {
     pub machine: Option<Machine>,
     /// Whether the program of its QEMU was replaced since its start.
     pub has_old_qemu: bool,
+    pub qemu: QemuState,
+}
+
+/// Whether the process of an active domain takes orders.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum QemuState {
+    Answers,
+    Hangs,
+    /// It was to be forced off while one of its disks hung. It never runs again, and can end when the disk answers.
+    Abandoned {
+        /// Whether its pools refuse its writes as soon as another host has its disks.
+        is_locked_out: bool,
+    },
 }
 
 /// Reason of a [`BackendError::Failed`] for a domain that does not run. Callers act on it, so it has a name.
@@ -69,6 +82,13 @@ pub enum BackendError {
         operation: String,
         message: String,
     },
+}
+
+impl BackendError {
+    /// Whether QEMU or qemu-img has found a disk locked by another process.
+    pub fn is_about_lock(&self) -> bool {
+        matches!(self, Self::Failed { message, .. } if message.contains("\" lock") || message.contains("Failed to lock byte"))
+    }
 }
 
 /// Executes steps and scans domains.

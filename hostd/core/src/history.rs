@@ -87,6 +87,8 @@ pub struct VmProgress {
     pub hotplug: HotplugState,
     /// Set while the guest is paused because a request to a disk has failed.
     pub disk_fault: Option<DiskFault>,
+    /// A pool of the VM that this host cannot use.
+    pub lost_pool: Option<berth_model::Name>,
 }
 
 /// Why QEMU has paused a guest.

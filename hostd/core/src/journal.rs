@@ -271,6 +271,7 @@ mod tests {
             degraded: vec![],
             machine: None,
             has_old_qemu: false,
+            qemu: crate::backend::QemuState::Answers,
         }
     }
 

@@ -46,7 +46,7 @@ use berth_model::storage::VmStorage;
 use berth_model::vm::{DeviceKey, DomainState, RunStrategy, budget, should_start};
 use berth_model::{ClusterId, Millis, VmUid};
 
-use crate::backend::ObservedDomain;
+use crate::backend::{ObservedDomain, QemuState};
 use crate::clock::{BootTime, Now};
 use crate::device::{Device, devices_of};
 use crate::guest_cores::GuestCores;
@@ -286,6 +286,7 @@ pub(crate) fn plan_for<'a>(
                 }
             }
         }
+        case.drop_steps_that_would_hang(&mut plan);
         if plan == HostPlan::default() {
             rest.push(*vm);
         } else {
@@ -361,7 +362,7 @@ impl VmContext<'_> {
     /// Plans steps for a VM with an active domain.
     fn plan_active_vm(&self, desired_vm: &DesiredVm, observed: &ObservedDomain, plan: &mut HostPlan) {
         let vm = desired_vm.placed.vm;
-        if observed.state == DomainState::Panicked {
+        if observed.state == DomainState::Panicked || matches!(observed.qemu, QemuState::Abandoned { .. }) {
             plan.steps.push(Step::ForceOff(vm));
         } else if self.desired.host_shuts_down {
             plan.note_host_shutdown(vm);

@@ -15,7 +15,7 @@ use berth_model::session::{PlacedVm, Report, VmReport};
 use berth_model::vm::{DeviceKey, DomainState, Observed, RunEnd, RunStrategy, SeenAddress, StopReason, should_start};
 use berth_model::{Timestamp, Uid, VmUid};
 
-use crate::backend::ObservedDomain;
+use crate::backend::{ObservedDomain, QemuState};
 use crate::device::ObservedDevice;
 use crate::history::{StepKind, VmProgress};
 use crate::journal::{RunState, VmJournal};
@@ -210,7 +210,10 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
         plugged,
         last_end: journal.last_end.or_else(|| unseen_single_run(entry, journal)),
         failures: journal.failures,
-        trouble: blocker
+        trouble: observed_domain
+            .and_then(|domain| trouble_of_qemu(domain, progress))
+            .or(blocker)
+            .or_else(|| lost_pool_text(progress).filter(|_| is_settled).map(|text| ("PoolLost".into(), text)))
             .or_else(|| progress.last_error.clone().filter(|_| !is_settled))
             .or_else(|| progress.hotplug.last_error.clone().filter(|_| is_settled))
             .or_else(|| power_off_warning(entry, observed_domain, journal)),
@@ -272,7 +275,9 @@ fn reported_devices(
     progress: &VmProgress,
     before: Option<&Observed>,
 ) -> (u64, Vec<DeviceKey>) {
-    if !fresh || progress.step_in_progress.is_some() {
+    // A QEMU that hangs may be in the middle of taking a device.
+    let hangs = observed.is_some_and(|observed| observed.qemu == QemuState::Hangs);
+    if !fresh || hangs || progress.step_in_progress.is_some() {
         return before.map(|before| (before.plug_count, before.plugged.clone())).unwrap_or_default();
     }
     let count = match entry {
@@ -282,6 +287,21 @@ fn reported_devices(
     let devices =
         observed.filter(|observed| observed.state.is_active()).into_iter().flat_map(|observed| &observed.devices);
     (count, devices.map(ObservedDevice::key).collect())
+}
+
+fn lost_pool_text(progress: &VmProgress) -> Option<String> {
+    progress.lost_pool.as_ref().map(|pool| format!("its host cannot use pool {pool}; see 'berth pool show {pool}'"))
+}
+
+fn trouble_of_qemu(domain: &ObservedDomain, progress: &VmProgress) -> Option<(String, String)> {
+    const ABANDONED: &str = "its guest runs no more, but its QEMU can end only when its disks answer";
+    let (reason, text) = match domain.qemu {
+        QemuState::Answers => return None,
+        QemuState::Hangs => (Observed::HUNG_REASON, "its QEMU does not answer"),
+        QemuState::Abandoned { is_locked_out: false } => (Observed::HUNG_REASON, ABANDONED),
+        QemuState::Abandoned { is_locked_out: true } => (Observed::LOCKED_OUT_REASON, ABANDONED),
+    };
+    Some((reason.into(), lost_pool_text(progress).map_or_else(|| text.into(), |cause| format!("{text}: {cause}"))))
 }
 
 fn reported_state(

@@ -181,6 +181,8 @@ pub struct Session {
     /// Number of consecutive delays, which determines the next one.
     backoff_count: u32,
     closed: bool,
+    /// Why one side has last refused the other, until a heartbeat is answered.
+    pub(crate) refusal: Option<String>,
 }
 
 impl Session {
@@ -199,6 +201,7 @@ impl Session {
             redirect_count: 0,
             backoff_count: 0,
             closed: false,
+            refusal: None,
         }
     }
 
@@ -371,6 +374,7 @@ impl Session {
                 // Reset only now, so that a leader that closes the connection right after its `Welcome` is not contacted
                 // without a delay.
                 (self.tried_count, self.redirect_count, self.backoff_count) = (0, 0, 0);
+                self.refusal = None;
                 Some(SessionEvent::HeartbeatAck)
             }
             (SessionState::Open { .. }, ToHost::ReportAck { number }) => Some(SessionEvent::ReportAck(number)),
@@ -415,6 +419,7 @@ impl Session {
         if let Some(connection) = self.connection() {
             effects.push(Effect::Close { connection });
         }
+        self.refusal = Some(reason.clone());
         effects.push(Effect::SessionFailed { reason });
         self.redirect_count = 0;
         // The other controllers are tried after the delay: the one that rejects the host may have been removed from the
@@ -423,6 +428,15 @@ impl Session {
             self.tried_count = 0;
         }
         self.state = SessionState::BackingOff { until: now.plus(jittered(self.options.refused_backoff, entropy)) };
+    }
+
+    /// Connects to a leader that has called, without waiting for any other.
+    pub(crate) fn turn_to(&mut self, address: String, now: BootTime, effects: &mut Vec<Effect>) {
+        let is_on_its_way = self.connection().is_some() && !self.is_open() && self.address == address;
+        if !self.closed && !is_on_its_way && is_address(&address) {
+            effects.extend(self.connection().map(|connection| Effect::Close { connection }));
+            self.connect(address, now, effects);
+        }
     }
 
     /// Sends a report if the session is open.

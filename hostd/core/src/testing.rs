@@ -202,6 +202,7 @@ pub(crate) fn observed_domain(number: u8, epoch: u64, state: DomainState) -> Obs
         degraded: vec![],
         machine: None,
         has_old_qemu: false,
+        qemu: crate::backend::QemuState::Answers,
     }
 }
 

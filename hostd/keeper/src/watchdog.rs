@@ -45,10 +45,10 @@ impl Watchdog {
 
     fn arm(&self, timeout: Millis) -> Result<Device, String> {
         let path = self.path.display();
-        if cannot_be_disarmed(&self.path) {
+        if attribute(&self.path, "nowayout") == "1" {
             return Err(format!("the watchdog {path} could never be disarmed; load its driver with nowayout=0"));
         }
-        let requested = Duration::from_millis(timeout.0);
+        let requested = period_for(&attribute(&self.path, "identity"), timeout);
         let device = Device::arm(&self.path, requested).map_err(|error| self.describe(&error))?;
         let granted = device.timeout();
         if (MIN_TIMEOUT..=requested).contains(&granted) {
@@ -81,8 +81,27 @@ impl Watchdog {
     }
 }
 
-fn cannot_be_disarmed(device: &Path) -> bool {
+/// What to set, so that the machine is reset within `timeout`. Some of Intel's chipsets count down twice before they do.
+fn period_for(identity: &str, timeout: Millis) -> Duration {
+    let periods = if identity == "iTCO_wdt" { 2 } else { 1 };
+    Duration::from_secs(timeout.0 / 1000 / periods)
+}
+
+/// Empty if the kernel does not show it.
+fn attribute(device: &Path, attribute: &str) -> String {
     let device = device.canonicalize().unwrap_or_default();
     let name = device.file_name().filter(|name| *name != "watchdog").unwrap_or_else(|| "watchdog0".as_ref());
-    fs::read(Path::new("/sys/class/watchdog").join(name).join("nowayout")).is_ok_and(|value| value.starts_with(b"1"))
+    let value = fs::read_to_string(Path::new("/sys/class/watchdog").join(name).join(attribute));
+    value.unwrap_or_default().trim().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_periods_of_intels_watchdog_fit_into_the_timeout() {
+        assert_eq!(period_for("iTCO_wdt", Millis::seconds(7)), Duration::from_secs(3));
+        assert_eq!(period_for("i6300ESB timer", Millis::seconds(7)), Duration::from_secs(7));
+    }
 }

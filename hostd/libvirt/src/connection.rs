@@ -17,6 +17,8 @@ use virt::error::{Error, ErrorDomain, ErrorNumber};
 /// Maximum number of running calls on a connection; further calls fail. The daemon never makes that many, so only hanging
 /// calls can reach the limit.
 const MAX_PENDING_CALLS: usize = 32;
+/// A further call gets a new connection, because all of these may hang.
+const CALLS_PER_CONNECTION: usize = 5;
 
 /// Seconds between keepalive messages, and how many may stay unanswered. A dead libvirtd is detected within 20 s.
 const KEEPALIVE_INTERVAL_AND_COUNT: (i32, u32) = (5, 3);
@@ -176,6 +178,7 @@ impl SharedConnection {
     fn connection(&self) -> Result<Arc<Connection>, BackendError> {
         let mut shared = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(connection) = shared.as_ref()
+            && Arc::strong_count(connection) <= CALLS_PER_CONNECTION
             && connection.is_alive().unwrap_or(false)
         {
             return Ok(Arc::clone(connection));

@@ -214,6 +214,10 @@ impl LibvirtBackend {
     /// Asks the guest to shut down, by the ACPI power button. Does nothing if the VM is not running or does not exist.
     pub fn shutdown(&self, vm: VmUid) -> Result<(), BackendError> {
         self.run_on_domain(vm, "ShutdownFailed", "shutting down", |domain| {
+            // The request would wait for 30 s, and fail. The grace period ends without it.
+            if crate::hung::is_hung(domain) {
+                return Ok(());
+            }
             domain.shutdown_flags(sys::VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN).map(drop)
         })
     }

@@ -255,6 +255,16 @@ pub(crate) fn iothread_pins(domain: &Domain) -> Result<Vec<(u32, CpuIds)>, Error
     Ok(pins)
 }
 
+/// How long libvirt has been waiting for an answer of the domain's QEMU; none if it waits for none.
+pub(crate) fn time_in_monitor(domain: &Domain) -> Result<Option<std::time::Duration>, Error> {
+    let mut info = sys::virDomainControlInfo { state: 0, details: 0, stateTime: 0 };
+    // SAFETY: the domain is valid, and libvirt writes one such structure.
+    if unsafe { sys::virDomainGetControlInfo(domain.as_ptr(), &raw mut info, 0) } < 0 {
+        return Err(Error::last_error());
+    }
+    Ok((info.state == sys::VIR_DOMAIN_CONTROL_OCCUPIED).then(|| std::time::Duration::from_millis(info.stateTime)))
+}
+
 /// Sets the CPU threads of an IOThread.
 pub(crate) fn pin_iothread(domain: &Domain, iothread: u32, cpus: &mut [u8], flags: u32) -> Result<(), Error> {
     // SAFETY: `cpus` has as many bytes as the length says, and libvirt only reads them.

@@ -19,6 +19,7 @@ pub mod execute;
 mod ffi;
 pub mod guest;
 pub mod hotplug;
+mod hung;
 pub mod inspect;
 pub mod killpoint;
 pub mod latency;

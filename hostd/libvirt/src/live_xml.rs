@@ -9,6 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use virt::domain::Domain;
 use virt::error::Error;
 
+use crate::hung;
+
 /// By the UUIDs of the domains.
 static INCOMING: Mutex<BTreeMap<String, Weak<str>>> = Mutex::new(BTreeMap::new());
 
@@ -24,6 +26,6 @@ pub(crate) fn read(domain: &Domain) -> Result<String, Error> {
     let announced = INCOMING.lock().unwrap_or_else(PoisonError::into_inner).get(&uuid).and_then(Weak::upgrade);
     match announced {
         Some(xml) if !domain.is_persistent()? => Ok(xml.to_string()),
-        _ => domain.get_xml_desc(0),
+        _ => hung::saved_xml_if_busy(domain).map_or_else(|| domain.get_xml_desc(0), Ok),
     }
 }

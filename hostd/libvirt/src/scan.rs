@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::Path;
 
-use berth_host::backend::{BackendError, ObservedDomain};
+use berth_host::backend::{BackendError, ObservedDomain, QemuState};
 use berth_host::device::ObservedDevice;
 use berth_host::shared_cpus::CpuAffinity;
 use berth_model::host::ThreadSet;
@@ -20,9 +20,9 @@ use virt::error::{Error, ErrorNumber};
 use virt_sys as sys;
 
 use crate::connection::{Connection, LazyConnection};
-use crate::live_xml;
 use crate::metadata::{self, StoredMetadata};
 use crate::xml::{disk, guest, nic};
+use crate::{hung, live_xml};
 
 /// Maximum length of a definition in bytes. Ours have a few kilobytes; only foreign metadata can make one longer.
 pub(crate) const MAX_XML_BYTES: usize = 1 << 20;
@@ -30,8 +30,8 @@ pub(crate) const MAX_XML_BYTES: usize = 1 << 20;
 /// Maximum number of XML nodes in a definition.
 pub(crate) const MAX_XML_NODES: u32 = 50_000;
 
-/// Where libvirt notes the process of each running domain.
-const PID_FILES: &str = "/run/libvirt/qemu";
+/// Where libvirt notes the process and the state of each running domain.
+pub(crate) const RUN_DIR: &str = "/run/libvirt/qemu";
 
 /// A domain of this cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -287,7 +287,8 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 is_held_by_migration,
                 degraded,
                 machine: Some(machine),
-                has_old_qemu: is_program_replaced(&Path::new(PID_FILES).join(format!("{name}.pid"))),
+                has_old_qemu: is_program_replaced(&Path::new(RUN_DIR).join(format!("{name}.pid"))),
+                qemu: if state.is_active() && hung::is_hung(domain) { QemuState::Hangs } else { QemuState::Answers },
             }))
         }
     }

@@ -26,6 +26,7 @@ mod forwarding;
 mod frames;
 mod guests;
 mod hairpin;
+pub mod handover;
 mod health;
 mod host;
 mod names;

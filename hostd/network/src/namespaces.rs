@@ -278,6 +278,10 @@ impl TestHost {
         self.namespace.run(|| self.daemon.net.set_directories(Some(self.directories.clone())).unwrap());
     }
 
+    pub fn stop_daemon(&mut self) {
+        self.daemon.stop();
+    }
+
     /// Stops the daemon without any clean-up in the kernel, and starts another one.
     pub fn restart(&mut self) {
         self.daemon.stop();

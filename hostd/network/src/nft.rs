@@ -39,6 +39,11 @@ pub(crate) fn remove(rules: &Ruleset) -> Result<(), Error> {
     }
 }
 
+/// Executes one transaction.
+pub(crate) fn load(script: &str) -> Result<(), Error> {
+    run(LOAD_ARGS, script)
+}
+
 fn run(arguments: &[&str], text: &str) -> Result<(), Error> {
     let output = run_with_input("nft", arguments, text).map_err(Error::NftMissing)?;
     if output.status.success() {

@@ -1,4 +1,4 @@
-//! Runs the programs that configure the kernel: `nft` and `wg`.
+//! Runs the programs that configure the kernel: `nft`, `ip` and `wg`.
 
 use std::io::{self, Write as _};
 use std::process::{Command, Output, Stdio};

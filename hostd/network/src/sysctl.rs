@@ -43,6 +43,11 @@ pub(crate) fn harden(bridge: &str) -> Result<(), Error> {
     Ok(())
 }
 
+/// Lets an interface answer solicitations for the IPv6 addresses that are listed for it, and for no others.
+pub(crate) fn enable_proxy_ndp(interface: &str) -> Result<(), Error> {
+    set(Path::new(SYSCTL_DIR).join("ipv6/conf").join(interface).join("proxy_ndp"), "1").map(drop)
+}
+
 /// Whether the module br_netfilter is loaded.
 pub(crate) fn has_br_netfilter() -> bool {
     Path::new(SYSCTL_DIR).join("bridge").exists()

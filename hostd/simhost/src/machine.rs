@@ -196,6 +196,7 @@ impl SimMachine {
             degraded: Vec::new(),
             machine: self.machine_of(&domain.spec),
             has_old_qemu: domain.has_old_qemu,
+            qemu: berth_host::backend::QemuState::Answers,
         };
         Ok(self.domains.values().map(observed).collect())
     }

@@ -8,6 +8,7 @@
 //! does not fill the memory. Consoles are the exception: a guest never waits for their readers.
 
 mod console;
+mod control;
 mod copy;
 pub mod guest;
 mod operate;
@@ -31,6 +32,7 @@ use berth_proto::v1::attach_output::Output;
 use berth_proto::v1::door::Door;
 use berth_proto::v1::host_access_service_server::{HostAccessService, HostAccessServiceServer};
 use berth_proto::v1::host_attach_input::Input;
+use berth_proto::v1::host_control_service_server::HostControlServiceServer;
 use berth_proto::v1::host_storage_service_server::HostStorageServiceServer;
 use berth_proto::v1::host_system_service_server::HostSystemServiceServer;
 use berth_proto::v1::host_transfer_service_server::HostTransferServiceServer;
@@ -42,6 +44,7 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::clock::now;
@@ -86,6 +89,8 @@ pub struct Options {
     pub storage: Option<tasks::Dependencies>,
     /// Where updates of the system are stored.
     pub updates_dir: PathBuf,
+    /// None in tests of the other services.
+    pub agent: Option<crate::driver::Handle>,
     /// Gets the connections that have chosen the protocol of migrations.
     pub migrations: mpsc::Sender<Accepted>,
 }
@@ -120,6 +125,11 @@ pub async fn serve(
         other => Some(other.map(ClientConnection)),
     });
     let usage = usage::Service { host: options.host.clone(), monitor: options.usage.clone() };
+    let control = options.agent.take().map(|agent| {
+        let server =
+            HostControlServiceServer::new(control::Service { agent, credentials: options.credentials.clone() });
+        InterceptedService::new(server.max_decoding_message_size(control::MAX_REQUEST_BYTES), require_controller)
+    });
     let system = system::Service { updates_dir: options.updates_dir.clone() };
     let thaws = ThawTimers::open(&options.guests);
     let ticket_verifier = Arc::new(Mutex::new(TicketVerifier::new(options.credentials.clone())));
@@ -150,6 +160,7 @@ pub async fn serve(
         .add_service(HostAccessServiceServer::with_interceptor(service, require_controller))
         .add_service(HostUsageServiceServer::with_interceptor(usage, require_controller))
         .add_service(HostSystemServiceServer::with_interceptor(system, require_controller))
+        .add_optional_service(control)
         .add_optional_service(
             storage.clone().map(|storage| HostStorageServiceServer::with_interceptor(storage, require_controller)),
         )

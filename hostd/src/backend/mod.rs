@@ -1,5 +1,6 @@
 //! The host's [`Backend`]: files through berth-hoststorage, domains through berth-libvirt. It makes no decisions.
 
+mod forced_stop;
 mod migration;
 
 use std::collections::BTreeMap;
@@ -41,6 +42,7 @@ use crate::paths::Paths;
 use crate::storage::HostStorage;
 use crate::vnc::VncSockets;
 
+use forced_stop::ForcedStops;
 pub(crate) use migration::GuestFiles;
 
 /// Kernel device that processes guests' packets without QEMU, if it exists.
@@ -55,6 +57,7 @@ pub struct HostBackend {
     seeds: Seeds,
     vnc_sockets: VncSockets,
     frozen_guests_dir: PathBuf,
+    forced_stops: ForcedStops,
     confinement: Confinement,
     consoles: Consoles,
     capabilities: Mutex<Option<(Accelerator, Arc<Capabilities>)>>,
@@ -87,6 +90,7 @@ impl HostBackend {
             seeds: Seeds::open(&dirs.seeds)?,
             vnc_sockets: VncSockets(dirs.vnc.clone()),
             frozen_guests_dir: dirs.frozen_guests_dir.clone(),
+            forced_stops: ForcedStops::new(dirs.frozen_guests_dir.with_file_name("abandoned")),
             confinement,
             consoles,
             capabilities: Mutex::new(None),
@@ -145,6 +149,12 @@ impl HostBackend {
 
     pub fn networks(&self) -> &HostNet {
         &self.net
+    }
+
+    /// A question about its disks would hang such a QEMU, and keep one of libvirt's threads.
+    fn vms_not_to_ask(&self) -> Vec<VmUid> {
+        let abandoned = self.forced_stops.abandoned_vms().map(|(vm, _)| vm);
+        abandoned.chain(self.storage.vms_waiting_for_ceph()).chain(self.storage.vms_without_pool()).collect()
     }
 
     fn lock_expected_nics(&self) -> MutexGuard<'_, ExpectedNics> {
@@ -357,7 +367,9 @@ impl HostBackend {
 
 impl Backend for HostBackend {
     fn scan(&self) -> Result<Vec<ObservedDomain>, BackendError> {
-        self.storage.scan()
+        let mut domains = self.storage.scan()?;
+        self.forced_stops.mark(&mut domains);
+        Ok(domains)
     }
 
     fn execute(&self, step: &Step) -> Result<(), BackendError> {
@@ -371,7 +383,7 @@ impl Backend for HostBackend {
             }
             Step::Start(domain) => self.start(domain),
             Step::Shutdown(vm) => self.libvirt.shutdown(*vm),
-            Step::ForceOff(vm) => self.libvirt.force_off(*vm),
+            Step::ForceOff(vm) => self.forced_stops.force_off(&self.libvirt, *vm),
             Step::Repin { vm, affinity } => self.repin(*vm, affinity),
             Step::ReadBack(vm) => self.libvirt.verify_domain(*vm),
             Step::Plug { vm, device, locations, table_cache } => self.plug(*vm, device, locations, *table_cache),
@@ -466,11 +478,11 @@ fn check_devices_unused(devices: &[PciAddress], what: &impl Fn() -> String) -> R
 
 impl VmStatsSource for HostBackend {
     fn vm_stats(&self, limit: Duration, detail: StatsDetail) -> Result<BTreeMap<VmUid, VmStats>, BackendError> {
-        self.libvirt().stats(limit, detail, self.storage.vms_waiting_for_ceph())
+        self.libvirt().stats(limit, detail, self.vms_not_to_ask())
     }
 
     fn guest_stats(&self, limit: Duration, vms: Vec<VmUid>) -> Result<BTreeMap<VmUid, VmStats>, BackendError> {
-        let skipped = self.storage.vms_waiting_for_ceph();
+        let skipped = self.vms_not_to_ask();
         self.libvirt().guest_stats(limit, vms.into_iter().filter(|vm| !skipped.contains(vm)).collect())
     }
 }

@@ -92,7 +92,10 @@ pub(super) fn execute(
     work: &v1::HostCephClusterWork,
     report: &mut v1::HostCephReport,
 ) -> Result<()> {
-    let status: Status = ceph_json(&["status"]).context("the monitors do not answer")?;
+    let mut status: Status = ceph_json(&["status"]).context("the monitors do not answer")?;
+    if follow_shutdown(&status, work.waits_for_disks)? {
+        status = ceph_json(&["status"])?;
+    }
     let osds_up = osd::all()?.into_iter().filter(|osd| osd.up != 0).map(|osd| osd.id).collect();
     report.health = Some(status.to_health(osds_up));
     for name in &work.retired_monitors {
@@ -115,6 +118,24 @@ pub(super) fn execute(
         }
     }
     Ok(())
+}
+
+/// Sets the flag `noout` for a shutdown, and removes it afterwards. Returns whether it has changed.
+fn follow_shutdown(status: &Status, waits_for_disks: bool) -> Result<bool> {
+    /// Exists while the flag is Berth's, and not an operator's.
+    const KEY: &str = "berth/noout";
+    let has_flag =
+        status.health.checks.get("OSDMAP_FLAGS").is_some_and(|check| check.summary.message.contains("noout"));
+    if waits_for_disks && !has_flag {
+        ceph(&["config-key", "set", KEY, "shutdown"])?;
+        ceph(&["osd", "set", "noout"])?;
+    } else if !waits_for_disks && has_flag && ceph(&["config-key", "exists", KEY]).is_ok() {
+        ceph(&["osd", "unset", "noout"])?;
+        ceph(&["config-key", "rm", KEY])?;
+    } else {
+        return Ok(false);
+    }
+    Ok(true)
 }
 
 /// Each of these commands succeeds if its work is done already. Three copies make Ceph require two for a write.

@@ -18,9 +18,13 @@ use berth_pki::{Accepted, Role};
 use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
 
+use super::thin_target::ThinTargets;
 use super::wire::{self, Purpose, Request};
 use super::{Migrations, failed, lock, options_of, relay};
 use crate::backend::GuestFiles;
+
+/// A guest corrects less than this by itself, without a jump.
+const NOTICEABLE_PAUSE: Millis = Millis::seconds(1);
 
 /// A VM that this host expects.
 #[derive(Debug)]
@@ -30,6 +34,7 @@ pub(super) struct Arrival {
     /// Ends all its connections.
     stop: CancellationToken,
     sockets: OnceLock<MigrationSockets>,
+    thin_targets: Option<ThinTargets>,
     /// Locked while libvirt prepares the domain, so that a discard waits for that and leaves nothing.
     progress: Mutex<Progress>,
 }
@@ -78,6 +83,7 @@ impl Migrations {
             order: order.clone(),
             stop: CancellationToken::new(),
             sockets: OnceLock::new(),
+            thin_targets: ThinTargets::of(spec, &order.local_disks),
             progress: Mutex::default(),
         };
         let earlier = lock(&self.arrivals).insert(arrival.vm(), Arc::new(arrival));
@@ -97,11 +103,27 @@ impl Migrations {
         self.agent.send_blocking(Input::Migration { vm, migration, event: MigrationEvent::Continued { downtime } });
         let (switch, finish) = (finishing_at - received_at, finishing_at.elapsed());
         tracing::info!(vm.id = %vm, downtime_ms = downtime.0, ?switch, ?finish, "the guest continues on this host");
+        let was_paused_for_copy = performed.paused_for_ms == 0;
+        if !is_paused && (was_paused_for_copy || downtime > NOTICEABLE_PAUSE) {
+            self.set_guest_clock(vm);
+        }
         // Not an error of the step, which would count as the loss of the guest.
         if let Err(error) = self.backend.storage().note_arrival(&arrival.spec, &arrival.order.local_disks) {
             tracing::warn!(vm.id = %vm, %error, "cannot note that the disks of the VM have arrived");
         }
         Ok(())
+    }
+
+    /// The clock of a guest stands still while it is paused. Nothing waits for this, because many guests have no agent.
+    pub(super) fn set_guest_clock(&self, vm: VmUid) {
+        let backend = Arc::clone(&self.backend);
+        self.runtime.spawn_blocking(move || {
+            let nanoseconds = crate::clock::now().wall.as_millis() * 1_000_000;
+            let command = serde_json::json!({"execute": "guest-set-time", "arguments": {"time": nanoseconds}});
+            if let Err(error) = backend.libvirt().send_agent_command(vm, command.to_string(), wire::SILENCE_LIMIT) {
+                tracing::info!(vm.id = %vm, %error, "the clock of the guest stays behind by the pause of its migration");
+            }
+        });
     }
 
     pub(super) fn discard(&self, vm: VmUid) -> Result<(), BackendError> {
@@ -222,7 +244,10 @@ async fn serve_stream(arrival: &Arrival, purpose: Purpose, mut link: Accepted) -
         Ok(qemu) => {
             wire::reply(&mut link, Ok(Vec::new())).await?;
             // QEMU notices a stream that breaks, and libvirt reports it.
-            drop(relay::run(qemu, link, None).await);
+            match arrival.thin_targets.as_ref().filter(|_| purpose != Purpose::Memory) {
+                Some(targets) => drop(relay::run_into_thin(qemu, link, targets).await),
+                None => drop(relay::run(qemu, link, None).await),
+            }
             Ok(())
         }
         Err(error) => wire::reply(&mut link, Err(error)).await,

@@ -7,6 +7,7 @@
 mod arrival;
 mod departure;
 mod relay;
+mod thin_target;
 mod wire;
 
 use std::collections::HashMap;
@@ -72,7 +73,13 @@ impl Migrations {
             MigrationAction::Discard => self.discard(vm),
             MigrationAction::Send { order, locations } => self.start_sending(vm, order, locations),
             MigrationAction::Pause => self.backend.libvirt().pause(vm),
-            MigrationAction::Stay { resume } => self.stay(vm, *resume),
+            MigrationAction::Stay { resume } => {
+                self.stay(vm, *resume)?;
+                if *resume {
+                    self.set_guest_clock(vm);
+                }
+                Ok(())
+            }
             MigrationAction::Release => self.release(vm),
             MigrationAction::AskForPromise { peer } => {
                 self.runtime.spawn(Arc::clone(self).ask_for_promise(vm, migration, peer.clone()));

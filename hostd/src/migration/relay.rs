@@ -50,6 +50,17 @@ pub(super) async fn run(mut qemu: UnixStream, link: impl Link, limit: Option<&Ra
     tokio::try_join!(copy(from_qemu, to_host, limit), copy(from_host, to_qemu, None)).map(drop)
 }
 
+/// The same for the stream of a disk on the target, if the VM has thin volumes.
+pub(super) async fn run_into_thin(
+    mut qemu: UnixStream,
+    link: impl Link,
+    targets: &super::thin_target::ThinTargets,
+) -> io::Result<()> {
+    let (from_qemu, to_qemu) = qemu.split();
+    let (from_host, to_host) = tokio::io::split(link);
+    tokio::try_join!(copy(from_qemu, to_host, None), targets.relay(from_host, to_qemu)).map(drop)
+}
+
 async fn copy(
     mut reader: impl AsyncRead + Unpin,
     mut writer: impl AsyncWrite + Unpin,

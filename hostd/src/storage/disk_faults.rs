@@ -3,6 +3,7 @@
 //! The daemon only looks at the disk; the agent decides whether to resume the guest. A guest that is resumed too early
 //! is paused again at once, so the free space is checked first.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,12 +12,14 @@ use berth_host::history::{DiskFault, DiskFaultCause};
 use berth_hoststorage::pool::{free_space_for, is_readable};
 use berth_libvirt::DiskKind;
 use berth_model::{Bytes, VmUid};
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::{HostStorage, lock};
 use crate::driver::Handle;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Each look that hangs keeps a thread.
+const MAX_LOOKS: usize = 64;
 /// Enough for the writes that are waiting. With less, the guest would be paused again at once.
 const MIN_FREE: Bytes = Bytes::mib(16);
 /// Where the free space is unknown, a guest tries again after this number of checks.
@@ -25,13 +28,24 @@ const CHECKS_PER_BLIND_TRY: u32 = 30;
 const CHECKS_PER_TRY_AFTER_ERROR: u32 = 5;
 
 pub(crate) async fn watch(storage: Arc<HostStorage>, handle: Handle) {
+    // A look at a disk may hang, so each VM has its own.
+    let mut looks: HashMap<VmUid, JoinHandle<()>> = HashMap::new();
     for check in (0..CHECKS_PER_BLIND_TRY).cycle() {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let paused = lock(&storage.paused_vms).clone();
+        looks.retain(|_, look| !look.is_finished());
         for vm in paused {
-            let storage = Arc::clone(&storage);
-            if let Ok(Some(fault)) = spawn_blocking(move || find_fault(&storage, vm, check)).await {
-                handle.send(Input::DiskFault(vm, fault)).await;
+            let (storage, handle) = (Arc::clone(&storage), handle.clone());
+            let look = move || {
+                if let Some(fault) = find_fault(&storage, vm, check) {
+                    handle.send_blocking(Input::DiskFault(vm, fault));
+                }
+            };
+            if looks.len() < MAX_LOOKS {
+                let look = looks.entry(vm).or_insert_with(|| spawn_blocking(look));
+                if tokio::time::timeout(CHECK_INTERVAL, look).await.is_ok() {
+                    looks.remove(&vm);
+                }
             }
         }
     }

@@ -24,7 +24,7 @@ pub mod tasks;
 mod thin;
 pub(crate) mod transfer;
 
-pub(crate) use probe::report_returning_pools;
+pub(crate) use probe::{report_lost_pools, report_returning_pools};
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -77,6 +77,7 @@ pub struct HostStorage {
     /// When the last probe of a pool ended, if it has failed.
     failed_probes: Mutex<HashMap<Uid, Instant>>,
     pool_returned: tokio::sync::Notify,
+    vms_without_pool: Mutex<Vec<VmUid>>,
     /// VMs that a job is pausing or freezing, and whether they ran before.
     interrupted_vms: Mutex<HashMap<VmUid, bool>>,
     /// VMs that the last scan found paused, other than by a migration. One that is starting is paused too.
@@ -116,6 +117,7 @@ impl HostStorage {
             noted_vms: Mutex::default(),
             ceph_disks: Mutex::default(),
             firmware_writers: Mutex::default(),
+            vms_without_pool: Mutex::default(),
             tpm_root: firmware::TPM_DIR.into(),
         })
     }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use berth_host::agent::Input;
-use berth_model::Uid;
 use berth_model::host::StoragePool;
 use berth_model::storage::{PoolAccess, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef};
+use berth_model::{Uid, VmUid};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -27,6 +27,9 @@ const S3_PROBE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a failed probe counts. Without a leader, no further one comes.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(60);
 
+/// A pool counts as lost when two looks in a row have found it failing, so that one slow probe shows nowhere.
+const LOSS_INTERVAL: Duration = Duration::from_secs(4);
+
 /// The last successful probe of a pool. Locked while the next one runs.
 pub(super) type LastProbe = Arc<tokio::sync::Mutex<Option<(PoolProbe, Instant, PoolOnHost)>>>;
 
@@ -35,6 +38,21 @@ pub(crate) async fn report_returning_pools(storage: Arc<HostStorage>, handle: Ha
     loop {
         storage.pool_returned.notified().await;
         handle.send(Input::PoolReturned).await;
+    }
+}
+
+/// Lets the status of VMs name the pool that they wait for.
+pub(crate) async fn report_lost_pools(storage: Arc<HostStorage>, handle: Handle) {
+    let mut failed_before = Vec::new();
+    loop {
+        tokio::time::sleep(LOSS_INTERVAL).await;
+        let failed: Vec<Uid> = lock(&storage.failed_probes).keys().copied().collect();
+        if !failed_before.is_empty() {
+            failed_before.retain(|pool| failed.contains(pool));
+            let vms = handle.report_lost_pools(failed_before).await;
+            *lock(&storage.vms_without_pool) = vms;
+        }
+        failed_before = failed;
     }
 }
 
@@ -104,6 +122,10 @@ impl Tasks {
 }
 
 impl HostStorage {
+    pub(crate) fn vms_without_pool(&self) -> Vec<VmUid> {
+        lock(&self.vms_without_pool).clone()
+    }
+
     pub(super) fn has_just_failed_probe(&self, pool: Uid) -> bool {
         lock(&self.failed_probes).get(&pool).is_some_and(|ended| ended.elapsed() < FAILURE_LIFETIME)
     }
@@ -117,5 +139,5 @@ pub(super) fn no_answer_text(pool: &PoolRef) -> String {
             pool.name
         );
     }
-    format!("pool {} does not answer; check its server or its disks", pool.name)
+    format!("pool {} {}; check its server or its disks", pool.name, PoolOnHost::NO_ANSWER)
 }

@@ -124,6 +124,7 @@ impl TestServer {
             usage: None,
             storage: None,
             updates_dir: "/nonexistent".into(),
+            agent: None,
             migrations: mpsc::channel(1).0,
         };
         tokio::spawn(serve(listener, options, stop.clone()));

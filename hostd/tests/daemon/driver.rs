@@ -148,6 +148,7 @@ impl Backend for FakeBackend {
                     degraded: vec![],
                     machine: None,
                     has_old_qemu: false,
+                    qemu: berth_host::backend::QemuState::Answers,
                 };
                 domains.insert(domain.metadata.vm, observed);
             }

@@ -99,6 +99,7 @@ impl Host {
             usage: None,
             storage,
             updates_dir: "/nonexistent".into(),
+            agent: None,
             migrations: tokio::sync::mpsc::channel(1).0,
         };
         tokio::spawn(access::serve(listener, options, CancellationToken::new()));

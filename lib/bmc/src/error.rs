@@ -1,5 +1,7 @@
 //! Why a call to a BMC fails.
 
+use berth_model::failover::{BmcCheck, PowerAction};
+
 /// A clause with cause and remedy. It has no password, and the same fault gives the same text, because each new text of a
 /// check is written to the cluster's log.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -39,6 +41,8 @@ pub enum Error {
     Login,
     #[error("the BMC denies the request; give the account the role Operator, and change its initial password")]
     Rights,
+    #[error("the account may only read; give it the role Operator")]
+    ReadOnly,
 
     #[error("the BMC has nothing at {0}; check the URL, and that Redfish is enabled")]
     NotFound(String),
@@ -59,4 +63,14 @@ pub enum Error {
     IpmiSession,
     #[error("ipmitool fails ({0}); look into the BMC's log")]
     Ipmitool(String),
+}
+
+impl Error {
+    /// The text for a failed request to switch, which marks those that no repetition would mend.
+    pub fn describe_for_switch(&self, action: PowerAction) -> String {
+        match (self, action) {
+            (Self::Rights, _) | (Self::Unsupported(_), PowerAction::Off) => format!("{}: {self}", BmcCheck::REFUSAL),
+            _ => self.to_string(),
+        }
+    }
 }

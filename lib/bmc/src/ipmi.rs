@@ -93,8 +93,8 @@ impl Ipmi {
         command.args(["-I", "lanplus", "-C", cipher_suite, "-H", &self.host, "-p", &self.port.to_string()]);
         // The least privilege that may switch the power. The default would exclude accounts that have no more.
         command.args(["-U", &self.credentials.user, "-L", "OPERATOR"]);
-        // With two tries of each packet it gives up on a silent BMC after 6 s. Only -v tells why a login fails.
-        command.args(["-N", "1", "-R", "2", "-v"]);
+        // A busy BMC takes seconds for a packet, and drops some. Only -v tells why a login fails.
+        command.args(["-N", "3", "-R", "3", "-v"]);
         // Everybody can read the arguments of a process, but not its environment.
         command.arg("-E").env_clear().env("IPMITOOL_PASSWORD", &self.credentials.password);
         command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));

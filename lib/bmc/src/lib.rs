@@ -25,9 +25,8 @@ pub use crate::error::Error;
 use crate::ipmi::Ipmi;
 use crate::redfish::Redfish;
 
-/// For all requests of a call together. Slow BMCs need two seconds for each. It is below the 10 s that the HTTP client allows
-/// for a connection, so that a silent BMC always gives the same error.
-const TIME_LIMIT: Duration = Duration::from_millis(9500);
+/// For all requests of a call together. A busy BMC needs ten seconds for each, and a switch takes up to four.
+pub const TIME_LIMIT: Duration = Duration::from_secs(60);
 
 /// Checks URL and fingerprint, without I/O.
 pub fn check_settings(bmc: &Bmc) -> Result<(), Error> {
@@ -44,6 +43,17 @@ pub async fn read(bmc: &Bmc, credentials: &[u8]) -> Result<BmcReading, Error> {
         }
     })
     .await
+}
+
+/// Like [`read`], but fails if the BMC shows that this account cannot switch the machine off.
+pub async fn check(bmc: &Bmc, credentials: &[u8]) -> Result<BmcReading, Error> {
+    // Each session of IPMI asks for the privilege to switch.
+    let Endpoint::Redfish { url, fingerprint } = Endpoint::parse(bmc)? else { return read(bmc, credentials).await };
+    let credentials = Credentials::parse(credentials)?;
+    let redfish = Redfish::new(url, fingerprint, &credentials).await;
+    let reading = in_time(redfish.read_switchable()).await?;
+    // Many BMCs show no account to one that is not an administrator.
+    if in_time(redfish.is_read_only(&credentials.user)).await == Ok(true) { Err(Error::ReadOnly) } else { Ok(reading) }
 }
 
 /// Succeeds if the BMC accepts the request, or the machine is in that state already. Only a later [`read`] proves the effect.

@@ -23,6 +23,9 @@ use crate::machine_uuid;
 const MAX_BODY_BYTES: usize = 1 << 20;
 /// BMCs redirect to add or remove a final slash.
 const MAX_REDIRECTS: usize = 3;
+const ACCOUNTS_PATH: &str = "/redfish/v1/AccountService/Accounts";
+/// BMCs have at most this many, and each costs a request.
+const MAX_ACCOUNTS: usize = 16;
 
 pub(crate) struct Redfish {
     /// Of a system, or of their collection.
@@ -43,13 +46,31 @@ impl Redfish {
     }
 
     pub(crate) async fn read(&self) -> Result<BmcReading, Error> {
+        reading_of(&self.get(self.system_url().await?).await?)
+    }
+
+    /// Fails for a system that offers no way to cut its power. Some offer none while it is off.
+    pub(crate) async fn read_switchable(&self) -> Result<BmcReading, Error> {
         let system = self.get(self.system_url().await?).await?;
-        // A chassis has a power state too, but it need not be that of the machine.
-        if system["@odata.type"].as_str().is_some_and(|kind| !kind.contains("ComputerSystem.")) {
-            return Err(Error::NotRedfish);
+        let reading = reading_of(&system)?;
+        if !reading.is_off {
+            reset_request(&system, PowerAction::Off)?;
         }
-        let machine_uuids = machine_uuid::from_redfish(system["UUID"].as_str().unwrap_or_default());
-        Ok(BmcReading { machine_uuids, is_off: has_reached(&system, PowerAction::Off) })
+        Ok(reading)
+    }
+
+    /// Only the standard role says so for certain: vendors tie the power to privileges of their own.
+    pub(crate) async fn is_read_only(&self, user: &str) -> Result<bool, Error> {
+        let accounts = self.get(link(&self.url, ACCOUNTS_PATH)?).await?;
+        for path in members_of(&accounts).take(MAX_ACCOUNTS) {
+            let account = self.get(link(&self.url, path)?).await.unwrap_or_default();
+            if account["UserName"] == user {
+                // HPE names the nearest standard role, whatever else the account may do.
+                let may_switch = account["Oem"]["Hpe"]["Privileges"]["VirtualPowerAndResetPriv"] == true;
+                return Ok(account["RoleId"] == "ReadOnly" && !may_switch);
+            }
+        }
+        Ok(false)
     }
 
     pub(crate) async fn switch(&self, action: PowerAction) -> Result<(), Error> {
@@ -58,9 +79,7 @@ impl Redfish {
         if has_reached(&system, action) {
             return Ok(());
         }
-        let reset = &system["Actions"]["#ComputerSystem.Reset"];
-        let target = reset["target"].as_str().ok_or(Error::Unsupported("ComputerSystem.Reset"))?;
-        let body = json!({ "ResetType": reset_type(reset, action)? }).to_string();
+        let (target, body) = reset_request(&system, action)?;
         match self.send(Method::POST, link(&url, target)?, body.into()).await {
             Ok(_) => Ok(()),
             // Many BMCs refuse a request for the state that the machine has reached meanwhile.
@@ -74,8 +93,7 @@ impl Redfish {
             return Ok(self.url.clone());
         }
         let systems = self.get(self.url.clone()).await?;
-        let members = systems["Members"].as_array().into_iter().flatten();
-        let mut paths: Vec<&str> = members.filter_map(|member| member["@odata.id"].as_str()).collect();
+        let mut paths: Vec<&str> = members_of(&systems).collect();
         paths.sort_unstable();
         match paths[..] {
             [] => Err(Error::NotRedfish),
@@ -121,6 +139,26 @@ impl Redfish {
             HttpError::Transient(_) | HttpError::Cancelled => Error::Unreachable(error.to_string()),
         })
     }
+}
+
+fn members_of(collection: &Value) -> impl Iterator<Item = &str> {
+    collection["Members"].as_array().into_iter().flatten().filter_map(|member| member["@odata.id"].as_str())
+}
+
+fn reading_of(system: &Value) -> Result<BmcReading, Error> {
+    // A chassis has a power state too, but it need not be that of the machine.
+    if system["@odata.type"].as_str().is_some_and(|kind| !kind.contains("ComputerSystem.")) {
+        return Err(Error::NotRedfish);
+    }
+    let machine_uuids = machine_uuid::from_redfish(system["UUID"].as_str().unwrap_or_default());
+    Ok(BmcReading { machine_uuids, is_off: has_reached(system, PowerAction::Off) })
+}
+
+/// Its path and its body.
+fn reset_request(system: &Value, action: PowerAction) -> Result<(&str, String), Error> {
+    let reset = &system["Actions"]["#ComputerSystem.Reset"];
+    let target = reset["target"].as_str().ok_or(Error::Unsupported("ComputerSystem.Reset"))?;
+    Ok((target, json!({ "ResetType": reset_type(reset, action)? }).to_string()))
 }
 
 /// Resolves a reference. It must stay on the server, because the next request has the password.

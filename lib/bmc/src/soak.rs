@@ -24,7 +24,7 @@ async fn switches_its_machine(protocol: Protocol) {
     let log = tempfile::NamedTempFile::new().unwrap();
     let emulator = Emulator::start(protocol, "127.0.0.1", UUID, &format!("echo $1 >>{}", log.path().display())).await;
     let bmc = settings(&emulator.url, emulator.fingerprint.as_deref());
-    let reading = read(&bmc, SECRET).await.unwrap();
+    let reading = crate::check(&bmc, SECRET).await.unwrap();
     assert_eq!((reading.machine_uuids[0].as_str(), reading.is_off), (UUID, false));
     for wrong in ["operator:wrong", "nobody:hunter2"] {
         assert_eq!(switch(&bmc, wrong.as_bytes(), PowerAction::Off).await, Err(Error::Login));
@@ -39,7 +39,7 @@ async fn switches_its_machine(protocol: Protocol) {
     let freeze = format!("kill -STOP {}", emulator.process_id());
     assert!(std::process::Command::new("sh").args(["-c", &freeze]).status().unwrap().success());
     let started = Instant::now();
-    assert_eq!(read(&bmc, SECRET).await, Err(Error::Silent));
+    assert!(matches!(read(&bmc, SECRET).await, Err(Error::Silent | Error::Unreachable(_))));
     assert!(started.elapsed() < TIME_LIMIT + Duration::from_secs(1));
 }
 

@@ -61,6 +61,8 @@ pub struct JoinIdentity<'a> {
     pub role: Role,
     /// May be empty for a person; then the name in the token counts.
     pub name: &'a str,
+    /// Only for a host: whether it has no UID yet.
+    pub is_new_installation: bool,
 }
 
 impl JoinIdentity<'_> {
@@ -82,6 +84,8 @@ pub struct JoinResult {
     pub controllers: Vec<String>,
     /// Only for a controller.
     pub member: Option<Member>,
+    /// For a new installation of a host that the cluster knows: the UID that it must take. Otherwise empty.
+    pub host_uid: String,
 }
 
 /// Configuration of a new controller.
@@ -120,13 +124,14 @@ pub async fn join(
         token: token.reveal().to_string(),
         who: Some(new_member.to_wire()),
         request: request.der().to_vec(),
+        is_new_installation: new_member.is_new_installation,
     };
     let answer = call_any_controller(controllers, &config, |mut client| {
         let query = query.clone();
         async move { client.join(query).await }
     })
     .await?;
-    let v1::JoinResponse { certificate, controllers, member } = answer;
+    let v1::JoinResponse { certificate, controllers, member, host_uid } = answer;
     let v1::Certificate { ca, certificate } = certificate.unwrap_or_default();
     let issued = request.into_issued(ca, certificate).map_err(Box::new)?;
     let member = member.map(|member| {
@@ -139,7 +144,7 @@ pub async fn join(
             sealing_key: Zeroizing::new(sealing_key),
         }
     });
-    Ok(JoinResult { issued, controllers, member })
+    Ok(JoinResult { issued, controllers, member, host_uid })
 }
 
 /// Checks whether [`join`] would succeed, without using the token.
@@ -189,7 +194,12 @@ pub async fn login(
         })
         .await?;
     let v1::Certificate { ca, certificate } = certificate.unwrap_or_default();
-    Ok(JoinResult { issued: request.into_issued(ca, certificate).map_err(Box::new)?, controllers, member: None })
+    Ok(JoinResult {
+        issued: request.into_issued(ca, certificate).map_err(Box::new)?,
+        controllers,
+        member: None,
+        host_uid: String::new(),
+    })
 }
 
 /// Renews the certificate of these credentials, and stores the new one in their files.

@@ -104,14 +104,24 @@ impl Credentials {
     /// Fails if other users can access the key, if certificate, key and CA do not belong together, or if the
     /// certificate is not valid now.
     pub fn load_files(ca: &Path, certificate: &Path, key: &Path) -> Result<Self, CredentialsError> {
-        let files = CredentialFiles { ca: ca.into(), certificate: certificate.into(), key: key.into() };
+        Self::load_with_expiry(ca, certificate, key, Expiry::Refused)
+    }
+
+    /// Like [`Credentials::load_files`], for a program that must run to get a new certificate. Peers still refuse the old one.
+    pub fn load_even_if_expired(ca: &Path, certificate: &Path, key: &Path) -> Result<Self, CredentialsError> {
+        Self::load_with_expiry(ca, certificate, key, Expiry::Accepted)
+    }
+
+    fn load_with_expiry(ca: &Path, certificate: &Path, key: &Path, expiry: Expiry) -> Result<Self, CredentialsError> {
+        let files = CredentialFiles { ca: ca.into(), certificate: certificate.into(), key: key.into(), expiry };
         let (identity, trust, own) = files.read()?;
-        Ok(Self::assemble(identity, Some(files), trust, own))
+        // A reload must not replace a valid certificate with an expired one.
+        Ok(Self::assemble(identity, Some(CredentialFiles { expiry: Expiry::Refused, ..files }), trust, own))
     }
 
     /// Reads the credentials from these texts; `cert_pem` may contain intermediate certificates after the first.
     pub fn from_pem(ca_pem: &[u8], cert_pem: &[u8], key_pem: &[u8]) -> Result<Self, CredentialsError> {
-        let (identity, trust, own) = parse_credentials(ca_pem, cert_pem, key_pem)?;
+        let (identity, trust, own) = parse_credentials(ca_pem, cert_pem, key_pem, Expiry::Refused)?;
         Ok(Self::assemble(identity, None, trust, own))
     }
 
@@ -344,6 +354,13 @@ struct CredentialFiles {
     ca: PathBuf,
     certificate: PathBuf,
     key: PathBuf,
+    expiry: Expiry,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Expiry {
+    Refused,
+    Accepted,
 }
 
 impl CredentialFiles {
@@ -375,7 +392,7 @@ impl CredentialFiles {
         let mut found = files()?;
         loop {
             let (ca, certificate, key) = &found;
-            let read = match parse_credentials(ca, certificate, key) {
+            let read = match parse_credentials(ca, certificate, key, self.expiry) {
                 Err(CredentialsError::KeyMismatch(reason)) => self.parse_with_next_key(ca, certificate, reason),
                 read => read,
             };
@@ -400,7 +417,7 @@ impl CredentialFiles {
         let Ok(next) = read_private(&self.next_key_path()).map(Zeroizing::new) else {
             return Err(CredentialsError::KeyMismatch(reason));
         };
-        parse_credentials(ca, certificate, &next)
+        parse_credentials(ca, certificate, &next, self.expiry)
     }
 
     /// Writes the new key next to the old one first: whenever this is interrupted, one of the two files contains the
@@ -411,7 +428,8 @@ impl CredentialFiles {
         // An interrupted renewal may have left the key of the current certificate here. It is needed until the new
         // certificate has been written.
         if let Ok(left) = read_private(&next).map(Zeroizing::new)
-            && parse_credentials(&read_public(&self.ca)?, &read_public(&self.certificate)?, &left).is_ok()
+            && parse_credentials(&read_public(&self.ca)?, &read_public(&self.certificate)?, &left, Expiry::Accepted)
+                .is_ok()
         {
             write_private(&self.key, &left)?;
         }
@@ -427,6 +445,7 @@ fn parse_credentials(
     ca: &[u8],
     certificate: &[u8],
     key: &[u8],
+    expiry: Expiry,
 ) -> Result<(Identity, Trust, OwnCertificate), CredentialsError> {
     let invalid = |what, reason: String| CredentialsError::InvalidPem { item: what, reason };
     let read = |what, pem: &[u8]| {
@@ -438,7 +457,11 @@ fn parse_credentials(
     let identity = Identity::from_certificate(first)?;
     let trust =
         Trust::from_pem(identity.cluster(), ca).map_err(|error| CredentialsError::InvalidCa(Box::new(error)))?;
-    trust.verify_client(&chain, SystemTime::now()).map_err(|source| CredentialsError::UntrustedCertificate {
+    let mut verified = trust.verify_client(&chain, SystemTime::now());
+    if let (Expiry::Accepted, Some(end)) = (expiry, verified.as_ref().err().and_then(TrustError::expired_at)) {
+        verified = trust.verify_client(&chain, SystemTime::UNIX_EPOCH + Duration::from_secs(end.as_secs()));
+    }
+    verified.map_err(|source| CredentialsError::UntrustedCertificate {
         identity: Box::new(identity.clone()),
         source: Box::new(source),
     })?;

@@ -124,6 +124,18 @@ pub enum TrustError {
     UnexpectedPeer(#[from] PeerRefusal),
 }
 
+impl TrustError {
+    pub(crate) const fn expired_at(&self) -> Option<UnixTime> {
+        match self {
+            Self::InvalidChain(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
+                not_after,
+                ..
+            })) => Some(*not_after),
+            _ => None,
+        }
+    }
+}
+
 fn chain_error_text(error: &rustls::Error) -> String {
     match error {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
@@ -168,22 +180,32 @@ impl fmt::Display for AllowedRoles {
     }
 }
 
+/// The cluster forgets a revocation a year after the longest-lived certificate would have expired.
+const MAX_EXPIRED_SECONDS: u64 = 360 * 86_400;
+
 /// The peer that a client expects to connect to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExpectedPeer {
     role: Role,
     name: Option<String>,
+    may_have_expired: bool,
 }
 
 impl ExpectedPeer {
     /// Any peer with this role.
     pub fn any(role: Role) -> Self {
-        Self { role, name: None }
+        Self { role, name: None, may_have_expired: false }
     }
 
     /// The peer with this role and name.
     pub fn with_name(role: Role, name: impl Into<String>) -> Self {
-        Self { role, name: Some(name.into()) }
+        Self { role, name: Some(name.into()), may_have_expired: false }
+    }
+
+    /// The same peer, also if its certificate has expired recently. It must still be of a trusted authority, and not revoked.
+    #[must_use]
+    pub fn even_if_expired(self) -> Self {
+        Self { may_have_expired: true, ..self }
     }
 
     /// Checks the identity of a peer.
@@ -409,12 +431,15 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let result = self
-            .trust
-            .load()
-            .verify_server_chain(end_entity, intermediates, now)
-            .and_then(|presented| Ok(self.expected_peer.check(&presented)?));
-        to_rustls_result(result)
+        let verify_at = |time| self.trust.load().verify_server_chain(end_entity, intermediates, time);
+        let mut result = verify_at(now);
+        if let Some(end) = result.as_ref().err().and_then(TrustError::expired_at)
+            && self.expected_peer.may_have_expired
+            && now.as_secs() < end.as_secs() + MAX_EXPIRED_SECONDS
+        {
+            result = verify_at(end);
+        }
+        to_rustls_result(result.and_then(|presented| Ok(self.expected_peer.check(&presented)?)))
     }
 
     verify_signatures!();

@@ -46,6 +46,25 @@ pub struct ProcessUsage {
 }
 
 impl QemuProcess {
+    /// Differs for every process of a boot.
+    pub fn identity(&self) -> String {
+        format!("{} {}", self.dir.display(), self.started)
+    }
+
+    /// Stops all its threads, without closing any of its files.
+    pub fn suspend(&self) -> std::io::Result<()> {
+        self.signal(nix::sys::signal::Signal::SIGSTOP)
+    }
+
+    pub fn kill(&self) -> std::io::Result<()> {
+        self.signal(nix::sys::signal::Signal::SIGKILL)
+    }
+
+    fn signal(&self, signal: nix::sys::signal::Signal) -> std::io::Result<()> {
+        let pid = self.dir.file_name().and_then(|name| name.to_str()?.parse().ok()).ok_or(nix::Error::ESRCH)?;
+        Ok(nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), signal)?)
+    }
+
     /// `None` if the domain does not run.
     pub fn find(root: &Path, domain: &str) -> Option<Self> {
         let pid: u32 = files::read_number(&root.join(PID_DIR).join(format!("{domain}.pid"))).ok()?;

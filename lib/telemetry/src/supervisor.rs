@@ -85,6 +85,16 @@ pub fn is_machine_shutting_down() -> bool {
         && query.output().is_ok_and(|output| output.stdout.trim_ascii() == b"stopping")
 }
 
+/// Has the machine switch itself off in a few seconds. A daemon may not do that, so it leaves a file that a unit waits for.
+///
+/// # Errors
+/// If Berth's own unit does not run this program, or the file cannot be written.
+pub fn request_power_off() -> Result<(), String> {
+    let path =
+        std::env::var_os("BERTH_POWER_OFF_FILE").ok_or("its daemon is not run by the unit of Berth's package")?;
+    std::fs::write(&path, "").map_err(|error| format!("cannot write {}: {error}", path.display()))
+}
+
 /// Tells systemd that the program needs at least this time to stop.
 pub fn extend_stop_timeout(time: Duration) {
     notify_systemd(NotifyState::ExtendTimeoutUsec(u32::try_from(time.as_micros()).unwrap_or(u32::MAX)));

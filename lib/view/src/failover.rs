@@ -19,11 +19,36 @@ pub struct FailoverSettingsView {
     pub reserve: String,
     #[serde(serialize_with = "serialize_optional_time", skip_serializing_if = "Option::is_none")]
     pub suspended_until: Option<Timestamp>,
+    /// Controllers of release 0.3 have none.
+    #[serde(flatten)]
+    pub outages: Option<OutageSettingsView>,
+}
+
+#[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct OutageSettingsView {
+    pub bmc_wait_ms: u64,
+    pub is_bmc_wait_set: bool,
+    pub boot_time_ms: u64,
+    pub powers_on: bool,
+    /// 0: until the pool returns.
+    pub pool_wait_ms: u64,
 }
 
 impl From<v1::FailoverSettings> for FailoverSettingsView {
     fn from(wire: v1::FailoverSettings) -> Self {
-        let v1::FailoverSettings { mode, lease_ms, max_fenced, reserve, suspended_until_ms } = wire;
+        let v1::FailoverSettings {
+            mode,
+            lease_ms,
+            max_fenced,
+            reserve,
+            suspended_until_ms,
+            bmc_wait_ms,
+            is_bmc_wait_set,
+            boot_time_ms,
+            powers_on,
+            pool_wait_ms,
+        } = wire;
         let reserve = match reserve.unwrap_or_default() {
             v1::CapacityReserve { rack: true, .. } => "rack".to_owned(),
             v1::CapacityReserve { hosts: 0, .. } => "none".to_owned(),
@@ -35,6 +60,13 @@ impl From<v1::FailoverSettings> for FailoverSettingsView {
             max_fenced: (max_fenced > 0).then_some(max_fenced),
             reserve,
             suspended_until: suspended_until_ms.map(Timestamp::from_millis),
+            outages: (bmc_wait_ms > 0).then_some(OutageSettingsView {
+                bmc_wait_ms,
+                is_bmc_wait_set,
+                boot_time_ms,
+                powers_on,
+                pool_wait_ms,
+            }),
         }
     }
 }
@@ -84,14 +116,18 @@ pub struct HostFailoverView {
     pub bmc: Option<BmcView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<FenceView>,
-    /// Why a silent host is not fenced yet: `StillCounting` or `NoWitness`.
+    /// Why a silent host is not fenced yet: `StillCounting`, `NoWitness`, `MayBeBooting` or `NoPlace`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay: Option<String>,
+    /// Why it gets no session.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub turned_away: String,
 }
 
 impl From<v1::HostFailover> for HostFailoverView {
     fn from(wire: v1::HostFailover) -> Self {
-        let v1::HostFailover { keeper, keeper_failure, witness_pools, machine_uuid, bmc, fence, delay } = wire;
+        let v1::HostFailover { keeper, keeper_failure, witness_pools, machine_uuid, bmc, fence, delay, turned_away } =
+            wire;
         let fence = fence.map(|v1::Fence { since_ms, proof }| FenceView {
             since: Timestamp::from_millis(since_ms),
             proof: (proof != 0).then(|| enum_name::<v1::FenceProof>(proof)),
@@ -104,6 +140,7 @@ impl From<v1::HostFailover> for HostFailoverView {
             bmc: bmc.map(Into::into),
             fence,
             delay: (delay != 0).then(|| enum_name::<v1::FenceDelay>(delay)),
+            turned_away,
         }
     }
 }

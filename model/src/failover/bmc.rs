@@ -19,11 +19,26 @@ pub struct Bmc {
 pub enum BmcCheck {
     #[default]
     Pending,
-    /// It answers, and controls the machine of its host.
+    /// It answers, controls the machine of its host, and has given no sign that it would not switch it.
     Verified,
     Failed {
         reason: String,
     },
+}
+
+impl BmcCheck {
+    /// Begins the error of a request to switch that the BMC will never carry out. No reading can disprove that.
+    pub const REFUSAL: &str = "it does not switch the power";
+
+    /// The result that the error of such a request leads to, if it is a refusal.
+    pub fn of_refusal(error: &str) -> Option<Self> {
+        let reason = format!("{error}; then repeat 'berth host bmc set'");
+        error.starts_with(Self::REFUSAL).then_some(Self::Failed { reason })
+    }
+
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, Self::Failed { reason } if reason.starts_with(Self::REFUSAL))
+    }
 }
 
 /// What a BMC says about its machine.

@@ -22,6 +22,12 @@ pub struct HostFailover {
     pub delay: Option<FenceDelay>,
     /// A machine that the leader keeps from taking the place of this host.
     pub other_machine: Option<OtherMachine>,
+    /// Entry time of the first report of its present boot; none for the boot in which it has joined.
+    pub booted_at: Option<Timestamp>,
+    /// Whether a fence has switched it off, and the leader is to switch it on again.
+    pub awaits_power: bool,
+    /// Why a host that answers the leader gets no session.
+    pub turned_away: Option<String>,
 }
 
 /// What the keeper of a host was ordered to do.
@@ -67,6 +73,10 @@ pub enum FenceDelay {
     StillCounting,
     /// No other host can read its counter, or write its revocation.
     NoWitness,
+    /// It keeps its power, because it has shut down in order, or has fallen silent together with others.
+    MayBeBooting,
+    /// It keeps its power, because none of its VMs could start elsewhere.
+    NoPlace,
 }
 
 impl HostFailover {

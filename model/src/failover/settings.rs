@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+use super::FailoverTimes;
 use crate::Millis;
 
 /// Whether a VM starts on another host when its own has died.
@@ -55,6 +56,28 @@ pub struct FailoverSettings {
     /// How many hosts may be fenced within [`FailoverSettings::FENCE_WINDOW`]; none: half of the hosts.
     pub max_fenced: Option<u32>,
     pub reserve: CapacityReserve,
+    pub outages: OutageSettings,
+}
+
+/// How patient the cluster is with a host that may still be fine (decision 37).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct OutageSettings {
+    /// None: it follows the lease. See [`FailoverSettings::bmc_wait`].
+    pub bmc_wait: Option<Millis>,
+    /// None: the default of [`FailoverSettings::boot_time`].
+    pub boot_time: Option<Millis>,
+    /// Whether a machine that a fence has switched off is switched on again.
+    pub powers_on: bool,
+    /// How long a protected guest waits for a pool that only its host has lost. None: until the pool returns.
+    pub pool_wait: Option<Millis>,
+}
+
+impl OutageSettings {
+    /// Below this, a pool that returns for all hosts could count as lost by the last ones.
+    pub const POOL_WAITS: RangeInclusive<Millis> = Millis::seconds(10)..=Millis::seconds(86_400);
+    /// At least more than two missed counts.
+    pub const BMC_WAITS: RangeInclusive<Millis> = Millis::seconds(5)..=Millis::seconds(3600);
+    pub const BOOT_TIMES: RangeInclusive<Millis> = Millis(0)..=Millis::seconds(3600);
 }
 
 impl FailoverSettings {
@@ -65,6 +88,19 @@ impl FailoverSettings {
     /// A forgotten suspension must end by itself.
     pub const MAX_SUSPENSION: Millis = Millis::seconds(7 * 86_400);
 
+    /// How long the counters of a silent host stand still before its BMC cuts the power. Whoever has raised the lease
+    /// wants hosts to outlast outages of that length.
+    pub fn bmc_wait(&self) -> Millis {
+        let is_raised = self.lease > Self::default().lease;
+        let by_lease = if is_raised { self.lease } else { FailoverTimes { lease: self.lease }.stillness() };
+        self.outages.bmc_wait.unwrap_or(by_lease)
+    }
+
+    /// How long a machine may take from power to its first report. Large servers test their memory for minutes.
+    pub fn boot_time(&self) -> Millis {
+        self.outages.boot_time.unwrap_or(Millis::seconds(600))
+    }
+
     /// The limit in a cluster with this number of hosts.
     pub fn fence_limit(&self, hosts: usize) -> usize {
         self.max_fenced.map_or(hosts / 2, |limit| limit as usize).max(1)
@@ -74,6 +110,12 @@ impl FailoverSettings {
 impl Default for FailoverSettings {
     /// This lease outlasts the restart of a switch, and VMs still come back within a minute.
     fn default() -> Self {
-        Self { mode: FailoverMode::Off, lease: Millis::seconds(30), max_fenced: None, reserve: CapacityReserve::None }
+        Self {
+            mode: FailoverMode::Off,
+            lease: Millis::seconds(30),
+            max_fenced: None,
+            reserve: CapacityReserve::None,
+            outages: OutageSettings::default(),
+        }
     }
 }

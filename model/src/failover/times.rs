@@ -32,7 +32,7 @@ impl FailoverTimes {
         Millis(self.lease.0 / 15).min(Millis::seconds(2))
     }
 
-    /// How long the counters of a silent host must stand still before it is fenced: more than two missed counts.
+    /// How long the counters of a silent host must stand still before it may be dead: more than two missed counts.
     pub const fn stillness(self) -> Millis {
         Millis(if self.lease.0 < 30_000 { self.lease.0 / 6 } else { 5000 })
     }
@@ -48,7 +48,7 @@ impl FailoverTimes {
     }
 
     /// With a BMC, the time that it needs is added.
-    pub fn worst_case(self, proof: FenceProof) -> Vec<WorstCaseTerm> {
+    pub fn worst_case(self, proof: FenceProof, bmc_wait: Millis) -> Vec<WorstCaseTerm> {
         let term = |duration, description| WorstCaseTerm { duration, description };
         let mut terms = vec![term(Self::SILENCE, "the leader misses a heartbeat, and has the host's counter read")];
         match proof {
@@ -61,15 +61,16 @@ impl FailoverTimes {
                 term(Self::DRIFT_MARGIN, "margin for the clocks"),
             ]),
             FenceProof::Bmc => {
-                terms.push(term(Millis(self.stillness().0 + Self::READ_INTERVAL.0), "the counter stands still"));
+                let stillness = self.stillness().max(bmc_wait);
+                terms.push(term(Millis(stillness.0 + Self::READ_INTERVAL.0), "the counter stands still"));
             }
         }
         terms.push(term(Self::DECISIONS, "the leader commits the fence, and places the VM"));
         terms
     }
 
-    pub fn worst_case_total(self, proof: FenceProof) -> Millis {
-        Millis(self.worst_case(proof).iter().map(|term| term.duration.0).sum())
+    pub fn worst_case_total(self, proof: FenceProof, bmc_wait: Millis) -> Millis {
+        Millis(self.worst_case(proof, bmc_wait).iter().map(|term| term.duration.0).sum())
     }
 }
 
@@ -80,9 +81,13 @@ mod tests {
 
     #[test]
     fn worst_cases_are_as_the_manual_says() {
-        let total = |lease, proof| FailoverTimes { lease }.worst_case_total(proof);
+        let total = |lease, proof| {
+            let settings = FailoverSettings { lease, ..FailoverSettings::default() };
+            FailoverTimes { lease }.worst_case_total(proof, settings.bmc_wait())
+        };
         assert_eq!(total(FailoverSettings::default().lease, FenceProof::Lease), Millis::seconds(58));
         assert_eq!(total(*FailoverSettings::LEASES.start(), FenceProof::Lease), Millis::seconds(28));
-        assert_eq!(total(*FailoverSettings::LEASES.end(), FenceProof::Bmc), Millis::seconds(12));
+        assert_eq!(total(FailoverSettings::default().lease, FenceProof::Bmc), Millis::seconds(12));
+        assert_eq!(total(Millis::seconds(300), FenceProof::Bmc), Millis::seconds(307));
     }
 }

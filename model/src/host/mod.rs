@@ -141,13 +141,15 @@ pub struct Eviction {
     pub volumes: Vec<VolumeUid>,
     /// Whether the disk there is deleted too: only if the VM was being deleted. Otherwise its data may still be needed.
     pub with_disk: bool,
+    /// Whether the host has confirmed that the guest writes no more, so that no other host waits for its removal.
+    pub has_ended: bool,
 }
 
 impl Eviction {
     /// Eviction for the file of a volume that was deleted.
     pub fn for_volume(volume: VolumeUid, stamp: Stamp) -> Self {
         let (vm, resources) = (VmUid(volume.0), Resources::default());
-        Self { vm, stamp, resources, volumes: vec![volume], with_disk: true }
+        Self { vm, stamp, resources, volumes: vec![volume], with_disk: true, has_ended: false }
     }
 
     /// Whether it stands for the file of a volume, and not for a placement.

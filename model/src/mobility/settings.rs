@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::EvictionStrategy;
-use crate::failover::{FailoverSettings, Protection};
+use crate::failover::{ClusterShutdown, FailoverSettings, Protection};
 use crate::placement::Selector;
 use crate::{Bytes, Meta, Millis, Timestamp};
 
@@ -145,4 +145,5 @@ pub struct ClusterMobility {
     pub suspended_until: Option<Timestamp>,
     /// Entry time of the last request to suspend it; from cluster version 4 on.
     pub suspended_at: Option<Timestamp>,
+    pub shutdown: Option<ClusterShutdown>,
 }

@@ -19,6 +19,7 @@
 //! ```
 
 mod file_disk;
+mod invitation;
 mod placed;
 
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,7 @@ use crate::vm::{GuestDns, Observed};
 use crate::{BootId, ClusterId, Condition, HostUid, Incarnation, Millis, Name, Revision, Stamp, Term, VmUid};
 
 pub use file_disk::FileDisk;
+pub use invitation::Invitation;
 pub use placed::{DesiredVm, PlacedVm, Present};
 
 /// Range of protocol versions that one side supports.

@@ -25,7 +25,8 @@ pub use file::{CopyMethod, DiskFile, DiskLocation, Provenance, VmStorage, Volume
 pub use import::{ImageImport, ImageSource, ImportedImage, SecretRef};
 pub use job::{CopiedDisk, DiskCopy, Job, JobAction, JobResult, SnapshotConsistency};
 pub use pool::{
-    ImageInPool, Pool, PoolCapabilities, PoolKind, PoolOnHost, PoolRef, PoolSpec, StorageClass, StorageClassSpec,
+    ImageInPool, LockRelease, Pool, PoolCapabilities, PoolKind, PoolOnHost, PoolRef, PoolSpec, StorageClass,
+    StorageClassSpec,
 };
 pub use rbd::RbdPool;
 pub use schedule::{BackupSchedule, Retention};

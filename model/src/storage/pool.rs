@@ -247,6 +247,24 @@ pub struct PoolCapabilities {
     pub direct_io: bool,
     /// What Ceph says about itself, such as `HEALTH_WARN: OSD_DOWN`; empty for other kinds.
     pub health: String,
+    pub locks: LockRelease,
+}
+
+/// When the server of a pool releases the file locks of a host that it no longer hears. QEMU opens no locked disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum LockRelease {
+    /// No wait is known, or the server has no locks.
+    #[default]
+    AtOnce,
+    /// NFS 4. From then on, it also refuses what that host writes under those locks.
+    AfterLease,
+    /// NFS 3.
+    WhenHostReturns,
+}
+
+impl PoolOnHost {
+    /// Part of the reason if accesses to the pool hang, and do not fail.
+    pub const NO_ANSWER: &str = "does not answer";
 }
 
 /// A pool as one host sees it.

@@ -6,6 +6,7 @@ pub mod budget;
 mod device;
 mod guest;
 mod hardware;
+mod hold;
 mod lifecycle;
 mod machine;
 mod nic;
@@ -21,6 +22,7 @@ pub use assignment::{Assignment, NodePages, Resources};
 pub use device::{DetachingDevice, DeviceKey};
 pub use guest::{Firmware, Guest, GuestOverrides, GuestSupport, GuestSystem, SeedFormat};
 pub use hardware::{BootDevice, ClockOffset, Hardware, NicModel, TabletBus, VideoModel, WatchdogAction};
+pub use hold::{Hold, StartOrder};
 pub use lifecycle::{NotStartedReason, Power, RunEnd, RunHistory, should_start};
 pub use machine::{CpuModel, Machine, MachineSupport};
 pub use nic::{AddressSource, DnsPolicy, GuestAddress, GuestDns, Nic, NicSpec, SeenAddress};
@@ -76,6 +78,8 @@ pub struct Vm {
     pub protected_since: Revision,
     /// How its run ended, if it stays down after it has left that host. Until it is started or stopped; from cluster version 4.
     pub evicted_run: Option<StopReason>,
+    /// Why the cluster keeps it down, whatever its owner has requested.
+    pub hold: Option<Hold>,
 }
 
 impl Vm {
@@ -100,6 +104,7 @@ impl Vm {
             observed: None,
             protected_since: Revision::default(),
             evicted_run: None,
+            hold: None,
         }
     }
 
@@ -142,6 +147,7 @@ impl Vm {
             RunStrategy::Once => self.assignment.is_some(),
         };
         self.power.off |= rests;
+        self.hold.take_if(|hold| !matches!(hold, Hold::Shutdown { .. }));
         self.assignment = None;
         self.observed = None;
     }

@@ -105,6 +105,16 @@ pub struct Observed {
 }
 
 impl Observed {
+    /// Reason of the trouble of a QEMU that does not answer.
+    pub const HUNG_REASON: &str = "NotResponding";
+    /// Reason of the trouble of a QEMU that cannot end yet, but never runs again, and whose pool refuses its writes as soon
+    /// as another host has its disks.
+    pub const LOCKED_OUT_REASON: &str = "LockedOut";
+
+    pub fn has_trouble(&self, reason: &str) -> bool {
+        self.trouble.as_ref().is_some_and(|(found, _)| found == reason)
+    }
+
     /// The reason in `trouble` while a job has the VM's disks.
     pub const JOB_REASON: &str = "StorageJob";
 

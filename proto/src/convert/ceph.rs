@@ -112,6 +112,7 @@ impl From<&CephOrder> for v1::HostCephOrder {
             luns: order.luns.clone(),
             cluster_work: order.cluster_work.as_ref().map(|work| v1::HostCephClusterWork {
                 creates_pool: work.creates_pool,
+                waits_for_disks: work.waits_for_disks,
                 retired_monitors: each_to_text(&work.retired_monitors),
                 drains: work.drains.iter().map(|(drain, host)| (drain.to_string(), host.to_string())).collect(),
             }),

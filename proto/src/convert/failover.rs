@@ -14,13 +14,18 @@ pub fn failover_settings_to_wire(
     settings: FailoverSettings,
     suspended_until: Option<Timestamp>,
 ) -> v1::FailoverSettings {
-    let FailoverSettings { mode, lease, max_fenced, reserve } = settings;
+    let FailoverSettings { mode, lease, max_fenced, reserve, outages } = settings;
     v1::FailoverSettings {
         mode: v1::FailoverMode::from(mode).into(),
         lease_ms: lease.0,
         max_fenced: max_fenced.unwrap_or_default(),
         reserve: Some(reserve.into()),
         suspended_until_ms: suspended_until.map(Timestamp::as_millis),
+        bmc_wait_ms: settings.bmc_wait().0,
+        is_bmc_wait_set: outages.bmc_wait.is_some(),
+        boot_time_ms: settings.boot_time().0,
+        powers_on: outages.powers_on,
+        pool_wait_ms: outages.pool_wait.unwrap_or_default().0,
     }
 }
 
@@ -68,7 +73,19 @@ impl From<FenceProof> for v1::FenceProof {
 
 impl From<&HostFailover> for v1::HostFailover {
     fn from(failover: &HostFailover) -> Self {
-        let HostFailover { bmc, bmc_check, machine_uuid, keeper, guard, fence, delay, other_machine: _ } = failover;
+        let HostFailover {
+            bmc,
+            bmc_check,
+            machine_uuid,
+            keeper,
+            guard,
+            fence,
+            delay,
+            other_machine: _,
+            booted_at: _,
+            awaits_power: _,
+            turned_away,
+        } = failover;
         let keeper_failure = if let KeeperStatus::Unable { reason } = keeper { reason.clone() } else { String::new() };
         let fence = fence.map(|Fence { id: _, since, proof }| v1::Fence {
             since_ms: since.as_millis(),
@@ -78,6 +95,8 @@ impl From<&HostFailover> for v1::HostFailover {
             None => v1::FenceDelay::Unspecified,
             Some(FenceDelay::StillCounting) => v1::FenceDelay::StillCounting,
             Some(FenceDelay::NoWitness) => v1::FenceDelay::NoWitness,
+            Some(FenceDelay::MayBeBooting) => v1::FenceDelay::MayBeBooting,
+            Some(FenceDelay::NoPlace) => v1::FenceDelay::NoPlace,
         };
         Self {
             keeper: v1::KeeperState::from(keeper).into(),
@@ -87,6 +106,7 @@ impl From<&HostFailover> for v1::HostFailover {
             bmc: bmc.as_ref().map(|bmc| bmc_to_wire(bmc, bmc_check)),
             fence,
             delay: delay.into(),
+            turned_away: turned_away.clone().unwrap_or_default(),
         }
     }
 }

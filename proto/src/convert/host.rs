@@ -62,7 +62,8 @@ impl From<&Overcommit> for v1::Overcommit {
 impl From<&Eviction> for v1::Eviction {
     /// Without the VM's name, which the caller must add from the state.
     fn from(eviction: &Eviction) -> Self {
-        let Eviction { vm, stamp: Stamp { incarnation, epoch }, resources, volumes, with_disk } = eviction;
+        let Eviction { vm, stamp: Stamp { incarnation, epoch }, resources, volumes, with_disk, has_ended: _ } =
+            eviction;
         Self {
             vm: vm.to_string(),
             called: String::new(),

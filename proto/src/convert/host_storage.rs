@@ -8,8 +8,9 @@ use berth_model::image::ImageSpec;
 use berth_model::session::UserData;
 use berth_model::storage::{
     BackupAccess, BackupCheck, BackupOptions, CopiedDisk, CopyMethod, CopyMode, CopyTask, DiskFile, DiskLocation,
-    ImageSource, ImportedImage, JobResult, Peer, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef, Progress,
-    Provenance, RbdPool, SecretRef, ShareProof, SnapshotConsistency, Task, TaskStatus, VmStorage, Work,
+    ImageSource, ImportedImage, JobResult, LockRelease, Peer, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe,
+    PoolRef, Progress, Provenance, RbdPool, SecretRef, ShareProof, SnapshotConsistency, Task, TaskStatus, VmStorage,
+    Work,
 };
 use berth_model::{Bytes, Millis};
 
@@ -501,7 +502,12 @@ impl From<&PoolOnHost> for v1::HostPoolState {
     fn from(pool: &PoolOnHost) -> Self {
         let state = match pool.clone() {
             PoolOnHost::Ready { space: StoragePool { capacity, free }, capabilities, devices } => {
-                let PoolCapabilities { file_system, reflink, thin, direct_io, health } = capabilities;
+                let PoolCapabilities { file_system, reflink, thin, direct_io, health, locks } = capabilities;
+                let locks = match locks {
+                    LockRelease::AtOnce => v1::LockRelease::Unspecified,
+                    LockRelease::AfterLease => v1::LockRelease::AfterLease,
+                    LockRelease::WhenHostReturns => v1::LockRelease::WhenHostReturns,
+                };
                 let devices =
                     devices.into_iter().map(|(name, size)| v1::HostLun { name, size_bytes: size.0 }).collect();
                 State::Ready(v1::HostReadyPool {
@@ -513,6 +519,7 @@ impl From<&PoolOnHost> for v1::HostPoolState {
                     direct_io,
                     health,
                     devices,
+                    locks: locks.into(),
                 })
             }
             PoolOnHost::Unavailable { reason } => State::Unavailable(reason),
@@ -536,9 +543,21 @@ impl TryFrom<v1::HostPoolState> for PoolOnHost {
                 direct_io,
                 health,
                 devices,
+                locks,
             }) => Self::Ready {
                 space: StoragePool { capacity: Bytes(capacity_bytes), free: Bytes(free_bytes) },
-                capabilities: PoolCapabilities { file_system, reflink, thin, direct_io, health },
+                capabilities: PoolCapabilities {
+                    file_system,
+                    reflink,
+                    thin,
+                    direct_io,
+                    health,
+                    locks: match v1::LockRelease::try_from(locks).unwrap_or_default() {
+                        v1::LockRelease::Unspecified => LockRelease::AtOnce,
+                        v1::LockRelease::AfterLease => LockRelease::AfterLease,
+                        v1::LockRelease::WhenHostReturns => LockRelease::WhenHostReturns,
+                    },
+                },
                 devices: devices.into_iter().map(|lun| (lun.name, Bytes(lun.size_bytes))).collect(),
             },
             State::Unavailable(reason) => Self::Unavailable { reason },

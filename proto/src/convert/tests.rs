@@ -168,6 +168,7 @@ fn reflection_lists_every_service() {
             "GuestClusterService",
             "HistoryService",
             "HostAccessService",
+            "HostControlService",
             "HostService",
             "HostStorageService",
             "HostSystemService",
@@ -279,6 +280,7 @@ fn host_use_sums_assignments_of_that_host() {
         detaching: vec![],
         protected_since: Revision(0),
         evicted_run: None,
+        hold: None,
         assignment: Some(Assignment {
             host: HostUid(uid(host)),
             epoch: Epoch(5),
@@ -306,7 +308,7 @@ fn host_use_sums_assignments_of_that_host() {
     assert_eq!((used.shared_cpu_booked, used.shared_cpu_total), (0, 1000));
     let resources = Resources { vcpus: vec![ThreadId(3)], overhead: Bytes::mib(9), ..Resources::default() };
     let stamp = Stamp { incarnation: Incarnation(1), epoch: Epoch(3) };
-    let gone = Eviction { vm: VmUid(uid(13)), stamp, resources, volumes: vec![], with_disk: false };
+    let gone = Eviction { vm: VmUid(uid(13)), stamp, resources, volumes: vec![], with_disk: false, has_ended: false };
     let host = berth_model::host::Host { evictions: vec![gone], ..host };
     let used = super::host_use(&host, &[vm("a", 11, 1, [2, 1])], std::iter::empty());
     let roles: Vec<_> = used.booked.iter().map(|current| (current.thread, current.role())).collect();

@@ -25,6 +25,7 @@ pub fn partial_vm_to_wire(vm: &Vm) -> v1::Vm {
         observed,
         protected_since: _,
         evicted_run: _,
+        hold: _,
     } = vm;
     v1::Vm {
         meta: Some(meta.into()),

@@ -267,6 +267,7 @@ fn running(entry: &DesiredEntry) -> Option<ObservedDomain> {
         degraded: Vec::new(),
         machine: None,
         has_old_qemu: false,
+        qemu: berth_host::backend::QemuState::Answers,
     })
 }
 

@@ -33,7 +33,7 @@ pub(crate) fn take(bytes: &[u8]) {
         2 => certificate(shown),
         3 => _ = ticket::verify(shown, &AUTHORITY.1, NOW.as_millis()),
         _ => {
-            let Ok(v1::JoinRequest { token: text, who, request }) = v1::JoinRequest::decode(shown) else { return };
+            let Ok(v1::JoinRequest { token: text, who, request, .. }) = v1::JoinRequest::decode(shown) else { return };
             token(&text);
             if let Ok(who) = identity_from_wire(who.unwrap_or_default(), "who") {
                 let _ = Identity::new("lab", Role::Host, who.name);

@@ -174,6 +174,10 @@ fn install_on(image: &str) {
     run_on_server(image, &script, &[packages(), vec![prometheus]].concat());
 }
 
+fn packages_and_records_script() -> Vec<PathBuf> {
+    [packages(), vec![checkout().join("tests/integration/tests/lab/failover/records.sh")]].concat()
+}
+
 /// Runs a script on each of two servers that share a directory. The first one is a cluster already.
 fn run_on_pair(first: &str, second: &str, files: &[PathBuf]) {
     let start = |number: u8| format!("{PREPARATION}number={number}\n{}", include_str!("server/pair.sh"));
@@ -243,8 +247,19 @@ fn guests_migrate_between_two_servers() {
 
 #[test]
 fn hung_server_is_reset_before_its_vm_starts_elsewhere() {
-    let files = [packages(), vec![checkout().join("tests/integration/tests/lab/failover/records.sh")]].concat();
+    let files = packages_and_records_script();
     run_on_pair(include_str!("server/failover.sh"), include_str!("server/hanging-host.sh"), &files);
+}
+
+/// `BERTH_THIN_GIB` makes its volume smaller, which the emulated source has to read from end to end.
+#[test]
+fn two_servers_outlast_outages_of_nfs() {
+    let files = packages_and_records_script();
+    let thin_gib = std::env::var("BERTH_THIN_GIB").unwrap_or_else(|_| "500".into());
+    let pools = allow_block_devices() + include_str!("server/outage-pools.sh");
+    let first = format!("thin_gib={thin_gib}\n{pools}{}", include_str!("server/outages.sh"));
+    let second = format!("apt install ./berth-hostd_*.deb\n{pools}{}", include_str!("server/outage-host.sh"));
+    run_on_pair(&first, &second, &files);
 }
 
 #[test]
@@ -259,7 +274,7 @@ fn vm_on_ceph_survives_its_server() {
         include_str!("server/ceph.sh").into(),
     ];
     let other = |number| start(number) + "apt install ./berth-hostd_*.deb\nexecute_commands\n";
-    let files = [packages(), vec![checkout().join("tests/integration/tests/lab/failover/records.sh")]].concat();
+    let files = packages_and_records_script();
     run_on_three_servers("server-13", [&first.concat(), &other(2), &other(3)], &files);
 }
 

@@ -93,6 +93,8 @@ pub(crate) struct Checker {
     /// The first violation of an invariant, if there was one.
     pub(crate) violation: Option<String>,
     pub(crate) event_counts: EventCounts,
+    /// See [`crate::history::Outcome::guest_changes`].
+    pub(crate) guest_changes: Vec<(u64, bool, u32)>,
     trace_digest: u64,
     is_verbose: bool,
     /// Machines on which each VM runs.
@@ -408,7 +410,7 @@ impl Checker {
         let Some(vm) = after.or(before).map(berth_model::vm::Vm::uid) else { return };
         if let Some(after) = after {
             let commands = self.vm_commands.entry(vm).or_default();
-            commands.was_halted |= after.effective_run_strategy() == RunStrategy::Halted;
+            commands.was_halted |= after.ordered_power().effective_run_strategy(after.spec.run) == RunStrategy::Halted;
             commands.was_paused |= after.power.paused;
             if !commands.run_strategies.contains(&after.spec.run) {
                 commands.run_strategies.push(after.spec.run);
@@ -438,7 +440,8 @@ impl Checker {
         if self.switched_vms.contains(&vm) && !self.confirmed_dead.contains(&old.host) {
             return;
         }
-        if self.confirmed_dead.contains(&old.host) || self.moved_vms.contains(&vm) {
+        let was_released = after.is_some() && before.is_some_and(berth_model::vm::Vm::is_given_up);
+        if self.confirmed_dead.contains(&old.host) || self.moved_vms.contains(&vm) || was_released {
             self.vm_commands.entry(vm).or_default().deleted_on.insert(old.host);
         } else if let Some(description) = leftover_on(old.host, vm) {
             self.record_violation(

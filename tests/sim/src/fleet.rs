@@ -104,6 +104,7 @@ pub fn replay_command(seed: u64, variant: Variant) -> String {
 /// Runs one history. A panic counts as its failure.
 pub fn run_history(seed: u64, variant: Variant, is_verbose: bool) -> Outcome {
     catch_unwind(AssertUnwindSafe(|| history::run(seed, variant, is_verbose))).unwrap_or_else(|_| Outcome {
+        guest_changes: Vec::new(),
         seed,
         events: 0,
         lasted: 0,

@@ -54,6 +54,8 @@ pub struct Outcome {
     pub event_counts: EventCounts,
     /// Reason of the failure, if it failed.
     pub failure: Option<String>,
+    /// With a start order: when a guest has started (true) or stopped, with its rank.
+    pub guest_changes: Vec<(u64, bool, u32)>,
 }
 
 /// Number of events between two audits of the whole state.
@@ -114,6 +116,9 @@ pub(crate) fn run_plan(
     }
     if let Some(setup) = &plan.failover {
         world.schedule_failover(SHORT_HISTORY_START, FailoverEvent::SetUp);
+        if let Some(at) = setup.shutdown_at {
+            world.schedule_failover(at, FailoverEvent::Shutdown { has_begun: false });
+        }
         if let Some((host, at)) = setup.single_loss {
             world.schedule_failover(at, FailoverEvent::SingleLoss(host));
         }
@@ -160,6 +165,7 @@ pub(crate) fn run_plan(
         converged_after: convergence.converged_after,
         trace_digest: world.checker.trace_digest(),
         failure: world.checker.violation.take(),
+        guest_changes: std::mem::take(&mut world.checker.guest_changes),
         event_counts: std::mem::take(&mut world.checker.event_counts),
     }
 }

@@ -21,6 +21,10 @@ pub struct Scenario {
     pub faults: Vec<(FaultKind, usize, Range<u64>)>,
     /// Whether the VM of the first host must have another one within the worst case, counted from second 0.
     pub is_timed: bool,
+    /// Whether the VMs have the ranks 0, 1, 2 of a start order, and a delay of three seconds.
+    pub has_start_order: bool,
+    /// Whether the operator shuts the cluster down at second 0.
+    pub shuts_down: bool,
 }
 
 impl Scenario {
@@ -33,6 +37,8 @@ impl Scenario {
             bmcs: (0..self.hosts).map(|host| self.bmc.filter(|_| host == 0)).collect(),
             has_aimed_faults: false,
             single_loss: self.is_timed.then_some((0, SETUP_END)),
+            has_start_order: self.has_start_order,
+            shutdown_at: self.shuts_down.then_some(SETUP_END),
         };
         let to_fault = |(kind, host, seconds): &(FaultKind, usize, Range<u64>)| {
             Fault::on_host(*kind, *host, SETUP_END + seconds.start * 1000, (seconds.end - seconds.start) * 1000)

@@ -288,7 +288,11 @@ const EXPECTED_MIGRATION_EVENTS: [&str; 14] = [
     "drain given up",
 ];
 /// These and the following must occur with [`Scope::Failover`].
-const EXPECTED_FAILOVER_COMMANDS: [&str; 9] = [
+const EXPECTED_FAILOVER_COMMANDS: [&str; 13] = [
+    "SetHold",
+    "BeginShutdown",
+    "NotePowerOff",
+    "EndShutdown",
     "ConfigureFailover",
     "SuspendFailover",
     "EndSuspension",
@@ -299,7 +303,9 @@ const EXPECTED_FAILOVER_COMMANDS: [&str; 9] = [
     "FenceHost",
     "CompleteFence",
 ];
-const EXPECTED_FAILOVER_EVENTS: [&str; 13] = [
+const EXPECTED_FAILOVER_EVENTS: [&str; 15] = [
+    "VM given up",
+    "host switched on",
     "fenced by lease",
     "fenced by BMC",
     "fence cancelled",

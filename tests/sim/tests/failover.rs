@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
+use berth_model::Millis;
 use berth_model::failover::{FailoverMode, FailoverSettings};
 use berth_sim::scenario::FaultKind::{
-    AllControllersCrash, FollowerCrash, HostDisconnected, HostFrozen, KeeperKilled, LeaderCrash, LeaderStranded,
-    PoolCut, PoolHung, PowerCut,
+    AllControllersCrash, FollowerCrash, HostDisconnected, HostFrozen, KeeperKilled, LeaderCrash, LeaderFrozen,
+    LeaderStranded, PoolCut, PoolHung, PowerCut,
 };
 use berth_sim::scenario::{BmcKind, FaultKind, Scenario};
 use berth_sim::tally::EventGroup;
@@ -26,7 +27,15 @@ struct Effects {
 
 fn cluster(hosts: usize, faults: &[(FaultKind, usize, Range<u64>)]) -> Scenario {
     let settings = FailoverSettings { mode: FailoverMode::Lease, ..FailoverSettings::default() };
-    Scenario { hosts, settings, bmc: None, faults: faults.to_vec(), is_timed: false }
+    Scenario {
+        hosts,
+        settings,
+        bmc: None,
+        faults: faults.to_vec(),
+        is_timed: false,
+        has_start_order: false,
+        shuts_down: false,
+    }
 }
 
 fn timed(faults: &[(FaultKind, usize, Range<u64>)]) -> Scenario {
@@ -141,4 +150,93 @@ fn mode_with_bmcs_stops_nothing_without_a_working_bmc() {
 #[test]
 fn silent_bmc_falls_back_to_the_lease() {
     assert_eq!(run(&Scenario { bmc: Some(BmcKind::Silent), ..timed(&[(PowerCut, 0, LONG)]) }), one_failover());
+}
+
+fn count(scenario: &Scenario, event: &'static str) -> u64 {
+    scenario.run(1).event_counts.get(EventGroup::Failover, event)
+}
+
+#[test]
+fn bmc_waits_as_long_as_a_raised_lease() {
+    for (outage, expected) in [(0..100, Effects::default()), (0..200, Effects { power_offs: 1, ..one_failover() })] {
+        let faults = [(HostDisconnected, 0, outage.clone()), (PoolCut, 0, outage)];
+        let mut scenario = with_bmcs_only(cluster(3, &faults), BmcKind::Honest);
+        scenario.settings.lease = Millis::seconds(120);
+        assert_eq!(run(&scenario), expected);
+    }
+}
+
+#[test]
+fn machine_that_is_off_is_not_waited_for() {
+    let mut scenario = with_bmcs_only(cluster(3, &[(PowerCut, 0, 0..30)]), BmcKind::Honest);
+    scenario.settings.lease = Millis::seconds(300);
+    assert_eq!(run(&scenario), one_failover());
+}
+
+#[test]
+fn pool_that_returns_within_the_lease_saves_the_vm() {
+    assert_eq!(run(&cluster(3, &[(HostDisconnected, 0, LONG), (PoolCut, 0, 0..20)])), Effects::default());
+}
+
+#[test]
+fn last_of_many_silent_hosts_gets_the_boot_time() {
+    for (boot_time, power_offs) in [(120, 0), (40, 1)] {
+        let faults = [(HostFrozen, 0, LONG), (PowerCut, 1, 0..10), (PowerCut, 2, 0..10)];
+        let with_controllers = [&faults[..], &[(AllControllersCrash, 0, 0..10)]].concat();
+        for faults in [&faults[..], &with_controllers] {
+            let mut scenario = with_bmcs_only(cluster(3, faults), BmcKind::Honest);
+            scenario.settings.outages.boot_time = Some(Millis::seconds(boot_time));
+            assert_eq!(run(&scenario).power_offs, power_offs, "{boot_time} s, {faults:?}");
+        }
+    }
+}
+
+#[test]
+fn fenced_host_is_switched_on_if_the_operator_wants() {
+    for (fault, powers_on, expected) in [(HostFrozen, false, 0), (HostFrozen, true, 1), (PowerCut, true, 0)] {
+        let mut scenario = with_bmcs_only(cluster(3, &[(fault, 0, LONG)]), BmcKind::Honest);
+        scenario.settings.outages.powers_on = powers_on;
+        assert_eq!(count(&scenario, "host switched on"), expected, "{fault:?}");
+    }
+}
+
+#[test]
+fn only_a_host_that_loses_its_pool_alone_gives_up() {
+    for (hosts, outage, wait, expected) in
+        [(1, 90, Some(30), 1), (1, 25, Some(30), 0), (3, 90, Some(30), 0), (1, 90, None, 0)]
+    {
+        let mut scenario = cluster(3, &(0..hosts).map(|host| (PoolCut, host, 0..outage)).collect::<Vec<_>>());
+        scenario.settings.outages.pool_wait = wait.map(Millis::seconds);
+        assert_eq!(run(&scenario), Effects { restarts: expected, ..Effects::default() });
+        assert_eq!(count(&scenario, "VM given up"), expected);
+    }
+}
+
+#[test]
+fn lost_leader_and_stalled_pool_kill_no_guest() {
+    let stall = [0, 1, 2].map(|host| (PoolCut, host, 0..25));
+    let mut scenario = cluster(3, &[&stall[..], &[(LeaderFrozen, 0, 0..40)]].concat());
+    scenario.settings.lease = *FailoverSettings::LEASES.start();
+    for seed in 0..20 {
+        let outcome = scenario.run(seed);
+        assert_eq!((outcome.failure, outcome.event_counts.get(EventGroup::Failover, "VM killed")), (None, 0), "{seed}");
+    }
+}
+
+#[test]
+fn guests_stop_and_return_in_their_order() {
+    for (shuts_down, slow_host) in
+        [false, true].into_iter().flat_map(|shuts_down| (0..3).map(move |host| (shuts_down, host)))
+    {
+        let cuts = (0..3).map(|host| (PowerCut, host, 30..if host == slow_host { 60 } else { 40 }));
+        let faults: Vec<_> = cuts.chain([(AllControllersCrash, 0, 30..40)]).collect();
+        let outcome = Scenario { has_start_order: true, shuts_down, ..cluster(3, &faults) }.run(1);
+        assert_eq!(outcome.failure, None);
+        let (starts, stops): (Vec<_>, Vec<_>) =
+            outcome.guest_changes[3..].iter().copied().partition(|(_, is_start, _)| *is_start);
+        let ranks = |changes: &[(u64, bool, u32)]| changes.iter().map(|(.., rank)| *rank).collect::<Vec<_>>();
+        assert!(!shuts_down || ranks(&stops) == [2, 1, 0], "{stops:?}");
+        assert_eq!(ranks(&starts), [0, 1, 2]);
+        assert!(starts.windows(2).all(|pair| pair[1].0 >= pair[0].0 + 3000), "{starts:?}");
+    }
 }

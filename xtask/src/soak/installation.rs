@@ -42,6 +42,7 @@ pub(super) fn server_phases() -> Vec<Phase> {
         tests("templates on Debian 12", "templates_keep_their_word_on_server_12"),
         tests("migration", "guests_migrate_between_two_servers"),
         tests("failover", "hung_server_is_reset"),
+        tests("outages", "two_servers_outlast_outages").with("BERTH_SERVER_SECONDS", 7200),
     ]
 }
 

@@ -2,6 +2,7 @@
 
 mod backup;
 mod member;
+mod shutdown;
 mod status;
 mod transfer;
 mod update;
@@ -23,6 +24,8 @@ pub(super) async fn run(global: crate::args::Global, printer: &mut Printer, verb
         Verb::Backup { file, verify: true } => backup::verify(&global, printer, &file),
         Verb::Backup { file, verify: false } => backup::run(Session::open(global, printer)?, file).await,
         Verb::Status => status::run(Session::open(global, printer)?).await,
+        Verb::Shutdown(args) => Box::pin(shutdown::begin(Session::open(global, printer)?, args)).await,
+        Verb::Start => shutdown::end(Session::open(global, printer)?).await,
         Verb::Member(verb) => Box::pin(member::run(Session::open(global, printer)?, verb)).await,
         Verb::TransferLeader { name } => transfer::run(Session::open(global, printer)?, name).await,
         Verb::Update { file, machines, yes } => {

@@ -7,6 +7,7 @@ pub(super) mod drain;
 pub(super) mod events;
 pub(super) mod list;
 pub(super) mod orphans;
+pub(super) mod recall;
 pub(super) mod remove;
 pub(super) mod show;
 pub(super) mod update;

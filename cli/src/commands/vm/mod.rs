@@ -23,6 +23,7 @@ pub(super) mod rename;
 pub(super) mod reset;
 pub(super) mod restart;
 pub(super) mod resume;
+pub(super) mod selected;
 pub(super) mod show;
 pub(super) mod ssh;
 pub(super) mod start;

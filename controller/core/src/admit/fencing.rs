@@ -1,6 +1,6 @@
 //! Admission of the settings of failover, and of BMCs.
 
-use berth_model::failover::{Bmc, CapacityReserve, FailoverMode, FailoverSettings};
+use berth_model::failover::{Bmc, CapacityReserve, FailoverMode, FailoverSettings, OutageSettings};
 use berth_model::{Millis, Revision};
 use berth_state::failover::FailoverCommand;
 use berth_state::{Body, Cluster, Precondition};
@@ -18,6 +18,12 @@ pub struct UpdateFailover {
     /// 0 means half of the hosts.
     pub max_fenced: Option<u32>,
     pub reserve: Option<CapacityReserve>,
+    /// 0: it follows the lease.
+    pub bmc_wait: Option<Millis>,
+    pub boot_time: Option<Millis>,
+    pub powers_on: Option<bool>,
+    /// 0: until the pool returns.
+    pub pool_wait: Option<Millis>,
 }
 
 /// Request to set the BMC of a host; not validated.
@@ -39,12 +45,19 @@ pub fn update_failover(view: &Cluster, target: &Target, request: UpdateFailover)
     if let Some(meta) = meta {
         target.check_uid("settings object", meta)?;
     }
-    let (UpdateFailover { mode, lease, max_fenced, reserve }, before) = (request, view.failover_settings());
+    let UpdateFailover { mode, lease, max_fenced, reserve, bmc_wait, boot_time, powers_on, pool_wait } = request;
+    let (before, unless_zero) = (view.failover_settings(), |time: Millis| (time.0 > 0).then_some(time));
     let settings = FailoverSettings {
         mode: mode.unwrap_or(before.mode),
         lease: lease.unwrap_or(before.lease),
         max_fenced: max_fenced.map_or(before.max_fenced, |limit| (limit > 0).then_some(limit)),
         reserve: reserve.unwrap_or(before.reserve),
+        outages: OutageSettings {
+            bmc_wait: bmc_wait.map_or(before.outages.bmc_wait, unless_zero),
+            boot_time: boot_time.or(before.outages.boot_time),
+            powers_on: powers_on.unwrap_or(before.outages.powers_on),
+            pool_wait: pool_wait.map_or(before.outages.pool_wait, unless_zero),
+        },
     };
     // The command contains all settings, so it must not undo a change that was made meanwhile.
     let read_at = meta.map(|meta| meta.revision).unwrap_or_default();

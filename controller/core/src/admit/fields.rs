@@ -115,3 +115,7 @@ pub(super) fn check_label_changes(
     }
     Ok(())
 }
+
+pub(super) fn check_start_order(labels: &BTreeMap<String, String>) -> Result<(), Error> {
+    berth_model::vm::StartOrder::of(labels).map(drop).map_err(|reason| Error::invalid("BE-1007", reason))
+}

@@ -123,8 +123,12 @@ pub fn update_labels(view: &Cluster, target: &Target, request: &UpdateLabels) ->
             .hint("give labels as KEY=VALUE to set them and as KEY- to remove them"));
     }
     check_label_changes("vm", set, remove)?;
-    let vm = find_vm(view, target)?.uid();
-    Ok(Body::SetLabels { vm, set: set.clone(), remove: remove.clone(), expect: target.precondition() })
+    let vm = find_vm(view, target)?;
+    let mut labels = vm.meta.labels.clone();
+    labels.retain(|key, _| !remove.contains(key));
+    labels.extend(set.clone());
+    fields::check_start_order(&labels)?;
+    Ok(Body::SetLabels { vm: vm.uid(), set: set.clone(), remove: remove.clone(), expect: target.precondition() })
 }
 
 /// Request to create an image; not validated.

@@ -14,7 +14,7 @@ use berth_state::storage::{BootContent, BootDisk, NewObject, StorageCommand};
 use berth_state::{Body, Cluster, Precondition};
 
 use super::disk::resolve_disks;
-use super::fields::{check_labels, parse_name, parse_project, truncated};
+use super::fields::{check_labels, check_start_order, parse_name, parse_project, truncated};
 use super::find::{Target, find_class, find_vm, find_volume};
 use super::machine::MachineChoice;
 use super::vm_request::{BootDiskRequest, CreateVm};
@@ -27,6 +27,7 @@ pub fn create_vm(view: &Cluster, request: &CreateVm, random: u128, seal: &dyn Se
     let name = parse_name("VM name", &request.name)?;
     let project = parse_project(&request.project)?;
     check_labels("labels", &request.labels, 63)?;
+    check_start_order(&request.labels)?;
     check_labels("annotations", &request.annotations, 16 * 1024)?;
     let (boot, image, default_size) = resolve_boot_disk(view, request)?;
     let uid = VmUid(Uid::from_bits(random));
@@ -93,6 +94,7 @@ fn resolve_boot_disk(view: &Cluster, request: &CreateVm) -> Result<(BootDisk, Op
 pub(crate) fn preview_spec(view: &Cluster, request: &CreateVm) -> Result<(Name, VmSpec), Error> {
     let project = parse_project(&request.project)?;
     check_labels("labels", &request.labels, 63)?;
+    check_start_order(&request.labels)?;
     let image = if request.image.is_empty() {
         crate::capacity::placeholder_image()
     } else {
@@ -107,6 +109,7 @@ pub(crate) fn preview_spec(view: &Cluster, request: &CreateVm) -> Result<(Name, 
 /// Validates a request whose image and volumes may not exist yet.
 pub fn check_vm(view: &Cluster, request: &CreateVm, seal: &dyn Seal) -> Result<(), Error> {
     check_labels("labels", &request.labels, 63)?;
+    check_start_order(&request.labels)?;
     let spec = build_spec(view, request, Some(crate::capacity::placeholder_image()))?;
     for disk in &request.disks {
         hardware::check_disk(disk.bus, disk.read_only, disk.serial.as_deref())?;

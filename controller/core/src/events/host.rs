@@ -52,6 +52,8 @@ fn delay_event(before: &HostFailover, after: &HostFailover) -> Option<ReasonAndM
     after.delay.filter(|delay| before.delay != Some(*delay)).map(|delay| match delay {
         FenceDelay::StillCounting => event("StillCounting", "it raises its counter in a pool, so it keeps its VMs"),
         FenceDelay::NoWitness => event("NoWitness", "no other host can reach its counter, so it keeps its VMs"),
+        FenceDelay::MayBeBooting => event("MayBeBooting", "its silence is expected, so it keeps its power"),
+        FenceDelay::NoPlace => event("NoPlace", "none of its VMs could start elsewhere, so it keeps its power"),
     })
 }
 

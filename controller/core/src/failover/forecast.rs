@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use berth_model::failover::Protection;
-use berth_model::host::Host;
-use berth_model::vm::Vm;
+use berth_model::failover::{FenceDelay, Protection};
+use berth_model::host::{Host, Liveness};
+use berth_model::vm::{Vm, VmPhase};
 use berth_model::volume::Volume;
 use berth_model::{HostUid, Name, Timestamp, VmUid, VolumeUid};
 use berth_planner::{PlannerIndex, Refusal};
@@ -17,7 +17,7 @@ use berth_state::failover::FenceObstacle;
 
 use super::protection::{self, NotProtected, should_come_back};
 use crate::drain::{Voter, majority_warning};
-use crate::status::pending_message;
+use crate::status::{derive_vm_status, pending_message, phase_of};
 
 /// Why a VM would not come back.
 #[derive(Clone, Debug)]
@@ -27,7 +27,7 @@ pub enum Stranding {
     NoMajority,
     /// With the reasons of the first hosts.
     NoHost(Vec<(Name, Refusal)>),
-    /// It has no host now, for this reason.
+    /// It does not work now, for this reason.
     Down(String),
 }
 
@@ -57,7 +57,7 @@ pub fn stranded_vms(view: &Cluster, voters: &[Voter], now: Timestamp) -> Vec<(Ar
     let mut forecast = Forecast::new(view, voters, now);
     let mut stranded = Vec::new();
     for vm in view.vms.values() {
-        stranded.extend(outage_of(view, vm).map(|outage| (Arc::clone(vm), outage)));
+        stranded.extend(outage_of(view, vm).or_else(|| trouble_of(view, vm)).map(|outage| (Arc::clone(vm), outage)));
     }
     for host in view.hosts.values() {
         for (vm, outcome) in forecast.of_host(host) {
@@ -66,6 +66,7 @@ pub fn stranded_vms(view: &Cluster, voters: &[Voter], now: Timestamp) -> Vec<(Ar
         }
     }
     stranded.sort_by(|(a, _), (b, _)| (&a.meta.project, &a.meta.name).cmp(&(&b.meta.project, &b.meta.name)));
+    stranded.dedup_by_key(|(vm, _)| vm.uid());
     stranded
 }
 
@@ -84,9 +85,69 @@ fn outage_of(view: &Cluster, vm: &Vm) -> Option<Stranding> {
     (vm.assignment.is_none() && should_come_back(view, vm)).then(|| Stranding::Down(pending_message(vm)))
 }
 
+/// What keeps a VM that has a host from working.
+fn trouble_of(view: &Cluster, vm: &Vm) -> Option<Stranding> {
+    let host = view.hosts.get(&vm.assignment.as_ref().filter(|_| should_come_back(view, vm))?.host)?;
+    let name = &host.meta.name;
+    if host.liveness != Liveness::Alive {
+        let has_lease = host.failover.is_stopped_by_keeper(vm.protected_since);
+        let wait = match host.failover.delay {
+            _ if host.failover.fence.is_some() && view.open_fence(host).is_none() => "its fence could not take this VM",
+            Some(FenceDelay::NoWitness) => "no other host can reach its counter",
+            Some(FenceDelay::MayBeBooting) if !has_lease => "keeps its power while it may be booting",
+            Some(FenceDelay::MayBeBooting | FenceDelay::NoPlace | FenceDelay::StillCounting) | None => return None,
+        };
+        return Some(Stranding::Down(format!("host {name} is silent, and {wait}")));
+    }
+    if let Some((pool, _)) = view.lost_pool_of(vm) {
+        let is_elsewhere =
+            view.hosts.values().any(|other| other.liveness == Liveness::Alive && view.pool_space(pool, other).is_ok());
+        let outlook = match crate::leader::wait_for_pool(view, vm) {
+            _ if !is_elsewhere => "nor can any other host".into(),
+            _ if !view.handles_outages() || !view.can_give_up(vm) => "it cannot leave by itself now".into(),
+            Ok(wait) => format!("it leaves after {} s, if another host has room for it", wait.0 / 1000),
+            Err(reason) => reason.into(),
+        };
+        return Some(Stranding::Down(format!("host {name} cannot use pool {}; {outlook}", pool.meta.name)));
+    }
+    let is_troubled =
+        matches!(phase_of(view, vm), VmPhase::Failing | VmPhase::Paused | VmPhase::Unknown | VmPhase::Starting);
+    let message = is_troubled.then(|| derive_vm_status(view, vm).message)?;
+    (!message.is_empty()).then_some(Stranding::Down(message))
+}
+
+/// Those of these VMs of a host that could start on other hosts, all together.
+pub(crate) fn vms_with_place(
+    view: &Cluster,
+    index: &mut PlannerIndex,
+    host: HostUid,
+    leaves: impl Fn(&Vm) -> bool,
+) -> Vec<VmUid> {
+    let leaving =
+        view.vms_on(host).filter(|vm| leaves(vm) && protection::pool_that_keeps_locks(view, vm, host).is_none());
+    let leaving: BTreeSet<VmUid> = leaving.map(|vm| vm.uid()).collect();
+    if leaving.is_empty() {
+        return Vec::new();
+    }
+    let state = after_disposal(view, view.vms_on(host));
+    let impact = berth_planner::simulate_failover(&state, index, &[host].into(), |vm| leaving.contains(&vm.uid()));
+    impact.moved.into_iter().map(|(vm, _)| vm).collect()
+}
+
+/// The state in which the disposable boot disks of these VMs are on no host, as after a fence.
+fn after_disposal<'a>(view: &Cluster, vms: impl Iterator<Item = &'a Arc<Vm>>) -> Cluster {
+    let mut state = view.clone();
+    for vm in vms.filter(|vm| vm.spec.mobility.protection == Protection::Disposable) {
+        let uid = VolumeUid(vm.meta.uid);
+        if let Some(boot_disk) = view.volumes.get(&uid).filter(|volume| volume.host.is_some()) {
+            state.volumes.insert(uid, Arc::new(Volume { host: None, ..Volume::clone(boot_disk) }));
+        }
+    }
+    state
+}
+
 struct Forecast<'a> {
     view: &'a Cluster,
-    /// The same, but a disposable boot disk is on no host, as after a fence.
     after_disposal: Cluster,
     index: PlannerIndex,
     voters: &'a [Voter],
@@ -95,13 +156,7 @@ struct Forecast<'a> {
 
 impl<'a> Forecast<'a> {
     fn new(view: &'a Cluster, voters: &'a [Voter], now: Timestamp) -> Self {
-        let mut after_disposal = view.clone();
-        for vm in view.vms.values().filter(|vm| vm.spec.mobility.protection == Protection::Disposable) {
-            let uid = VolumeUid(vm.meta.uid);
-            if let Some(boot_disk) = view.volumes.get(&uid).filter(|volume| volume.host.is_some()) {
-                after_disposal.volumes.insert(uid, Arc::new(Volume { host: None, ..Volume::clone(boot_disk) }));
-            }
-        }
+        let after_disposal = after_disposal(view, view.vms.values());
         Self { view, after_disposal, index: PlannerIndex::default(), voters, now }
     }
 

@@ -1,5 +1,6 @@
 //! What operators ask about the keepers and BMCs of hosts.
 
+use berth_model::HostUid;
 use berth_model::failover::{BmcReading, KeeperStatus};
 use berth_model::host::{Host, Liveness};
 use berth_state::Cluster;
@@ -44,4 +45,22 @@ pub fn bmc_failure(host: &Host, reason: &str) -> Error {
     let name = &host.meta.name;
     Error::new(ErrorKind::Precondition, "BE-5070", format!("the call to the BMC of host {name} failed: {reason}"))
         .hint(format!("'berth host show {name}' shows its address and its secret"))
+}
+
+/// The UID under which a new installation goes on as the host of this name, with its labels, its BMC and its VMs.
+pub fn uid_after_reinstalling(view: &Cluster, name: &str) -> Result<Option<HostUid>, Error> {
+    let Some(host) = name.parse().ok().and_then(|name| view.host_by_name(&name)) else { return Ok(None) };
+    let refusal = |reason: String| {
+        Error::new(ErrorKind::Precondition, "BE-2087", format!("this machine has no data of host {name}, {reason}"))
+    };
+    if host.liveness == Liveness::Alive {
+        return Err(refusal("which is alive".into()).hint("join under another name"));
+    }
+    match view.loss_by_reinstalling(host) {
+        None => Ok(Some(host.uid())),
+        Some(loss) => Err(refusal(format!("which had {loss}")).hint(format!(
+            "restore /var/lib/berth; or give its data up with 'berth host confirm-dead {name}' and 'berth host remove {name} \
+             --never-returns', and join with a new token"
+        ))),
+    }
 }

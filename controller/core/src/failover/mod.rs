@@ -6,3 +6,4 @@ pub mod hosts;
 mod operator_tests;
 pub mod protection;
 pub mod reserve;
+pub mod worst_case;

@@ -67,6 +67,30 @@ fn vms_that_stay_behind_take_no_room() {
 }
 
 #[test]
+fn vm_has_no_place_while_the_other_hosts_are_cordoned() {
+    let ((mut world, vm), mut index) = (armed_world(), berth_planner::PlannerIndex::default());
+    assert_eq!(super::forecast::vms_with_place(&world.cluster, &mut index, host_uid(1), |_| true), [vm]);
+    cordon(&mut world, "h2");
+    cordon(&mut world, "h3");
+    assert_eq!(super::forecast::vms_with_place(&world.cluster, &mut index, host_uid(1), |_| true), []);
+}
+
+#[test]
+fn given_up_vm_is_not_released_while_it_runs() {
+    let (mut world, vm) = armed_world();
+    let to =
+        world.current_vm(vm).assignment.as_ref().map(|assignment| berth_model::vm::Hold::LostPool(assignment.epoch));
+    let give_up = || FailoverCommand::SetHold { vm, from: None, to }.into();
+    assert_eq!(world.apply_rejected(give_up()), Rejection::PlanOutdated);
+    let mut settings = world.cluster.failover_settings();
+    settings.outages.pool_wait = Some(Millis::seconds(60));
+    world.apply_ok(FailoverCommand::Configure { settings, expect: berth_state::Precondition::default() }.into());
+    world.apply_ok(give_up());
+    assert!(world.current_vm(vm).ordered_power().forced);
+    assert_eq!(world.apply_rejected(FailoverCommand::ReleaseVm { vm }.into()), Rejection::PlanOutdated);
+}
+
+#[test]
 fn vm_that_has_not_come_back_is_listed() {
     let (mut world, _) = armed_world();
     let fence = world.begin_fence(1, FenceProof::Lease);

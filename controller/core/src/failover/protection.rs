@@ -10,10 +10,10 @@ use berth_model::failover::{BmcCheck, FailoverMode, FenceProof, KeeperStatus, Pr
 use berth_model::host::Host;
 use berth_model::image::ImageRef;
 use berth_model::mobility::ClusterMobility;
-use berth_model::storage::{ImageInPool, Job, Pool, PoolKind};
+use berth_model::storage::{ImageInPool, Job, LockRelease, Pool, PoolKind};
 use berth_model::vm::{RunStrategy, Vm};
 use berth_model::volume::Volume;
-use berth_model::{Condition, ConditionStatus, Name, Timestamp};
+use berth_model::{Condition, ConditionStatus, HostUid, Name, Timestamp};
 use berth_state::failover::{RecoveryObstacle, runs_after_eviction};
 use berth_state::{Cluster, ObjectVersions};
 
@@ -38,6 +38,10 @@ pub enum NotProtected {
         image: Name,
         pool: Name,
         has_failed: bool,
+    },
+    /// It would get another host, which could not open its disks.
+    LocksOutliveHost {
+        pool: Name,
     },
     /// In the mode with BMCs only.
     NoLeases,
@@ -227,8 +231,15 @@ fn check_vm(view: &Cluster, vm: &Vm) -> Result<(), NotProtected> {
     Ok(())
 }
 
+pub(super) fn pool_that_keeps_locks<'a>(view: &'a Cluster, vm: &'a Vm, host: HostUid) -> Option<&'a Pool> {
+    view.shared_pools_of(vm).find(|pool| view.lock_release(pool, host) == Some(LockRelease::WhenHostReturns))
+}
+
 fn check_proof(view: &Cluster, vm: &Vm, host: &Host, proof: FenceProof) -> Result<(), NotProtected> {
     let name = || host.meta.name.clone();
+    if let Some(pool) = pool_that_keeps_locks(view, vm, host.uid()) {
+        return Err(NotProtected::LocksOutliveHost { pool: pool.meta.name.clone() });
+    }
     match proof {
         FenceProof::Lease => match view.recovery_obstacle(vm, host, proof) {
             None => Ok(()),
@@ -281,6 +292,7 @@ impl NotProtected {
             Self::NotRestarted(_) => "NotRestarted",
             Self::NotPlaced => "NotPlaced",
             Self::ImageNotInPool { .. } => "ImageNotInPool",
+            Self::LocksOutliveHost { .. } => "LocksOutliveHost",
             Self::NoLeases => "NoLeases",
             Self::NoKeeper { .. } => "NoKeeper",
             Self::KeeperUnable { .. } => "KeeperUnable",
@@ -322,6 +334,7 @@ impl NotProtected {
             Self::NotPlaced => "'berth vm explain' shows what it waits for".into(),
             Self::ImageNotInPool { has_failed: false, .. } => "it is being copied there".into(),
             Self::ImageNotInPool { pool, .. } => format!("'berth pool show {pool}' shows why the copy fails"),
+            Self::LocksOutliveHost { .. } => "mount the pool with NFS version 4".into(),
             Self::NoLeases => "an operator changes that with 'berth ha settings --mode lease'".into(),
             Self::NoKeeper { .. } => "start the keeper there, or give the host a BMC".into(),
             Self::KeeperUnable { .. } => "remove the cause on the host, or give it a BMC".into(),
@@ -344,6 +357,9 @@ impl fmt::Display for NotProtected {
             Self::NotRestarted(run) => write!(f, "its run strategy {run} would not start it again"),
             Self::NotPlaced => f.write_str("it has no host yet"),
             Self::ImageNotInPool { image, pool, .. } => write!(f, "its image {image} is not in pool {pool} yet"),
+            Self::LocksOutliveHost { pool } => {
+                write!(f, "pool {pool} is on NFS version 3, which keeps the locks of a dead host until it returns")
+            }
             Self::NoLeases => f.write_str("hosts are fenced only by their BMCs"),
             Self::NoKeeper { host } => write!(f, "host {host} runs no keeper"),
             Self::KeeperUnable { host, reason } => write!(f, "the keeper of host {host} cannot guard it: {reason}"),

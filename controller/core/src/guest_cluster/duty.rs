@@ -107,6 +107,8 @@ impl GuestClusters {
 impl Duty for GuestClusters {
     type Event = Event;
 
+    const RESTS_IN_SHUTDOWN: bool = true;
+
     fn look(&mut self, step: &mut Step<'_, Event>) {
         let view = step.view;
         let uids: BTreeSet<_> = view.guest_clusters.values().map(|cluster| cluster.meta.uid).collect();

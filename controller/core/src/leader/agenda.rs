@@ -197,7 +197,9 @@ impl<D: Duty> Runnable for Runner<D> {
         }
         if step.wants_look && progress.may_look && !self.duty.is_busy() {
             step.wants_look = false;
-            self.duty.look(&mut step);
+            if !(D::RESTS_IN_SHUTDOWN && context.view.shutdown().is_some()) {
+                self.duty.look(&mut step);
+            }
             progress.pause = Some(self.duty.pause(context.view));
         }
         progress.wants_look = step.wants_look;

@@ -29,6 +29,8 @@ pub(super) enum Event {
 impl Duty for BackupSchedules {
     type Event = Event;
 
+    const RESTS_IN_SHUTDOWN: bool = true;
+
     fn look(&mut self, step: &mut Step<'_, Event>) {
         if schedules(step.view).next().is_none() {
             return;

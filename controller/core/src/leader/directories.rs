@@ -6,9 +6,11 @@ use berth_model::Millis;
 use berth_state::{Body, Cluster};
 
 use super::duty::{Duty, Step};
+use super::handovers::{Handovers, Move};
 use super::request::{Proposed, Request};
 use super::streams::{DirectoryInbox, DirectoryLink, Streams};
 use crate::network::{self, Directories, HostReports};
+use crate::ports::CallError;
 use crate::reconcile;
 
 /// Changes within this time are sent together, unless they are urgent.
@@ -31,12 +33,14 @@ pub(super) struct DirectorySync<L: DirectoryLink> {
     elected_at: Millis,
     next_send_at: Millis,
     is_proposing: bool,
+    handovers: Handovers,
 }
 
 pub(super) enum Event {
     Tick,
     Reported,
     MaySend,
+    Copied(Move, Result<(), CallError>),
     /// With the commands that are not proposed yet.
     Proposed(Vec<Body>, Proposed),
 }
@@ -52,6 +56,7 @@ impl<L: DirectoryLink> DirectorySync<L> {
             elected_at: now,
             next_send_at: now,
             is_proposing: false,
+            handovers: Handovers::default(),
         }
     }
 
@@ -103,7 +108,8 @@ impl<L: DirectoryLink> Duty for DirectorySync<L> {
             self.reports.remove(host);
         }
         let (led_for, controllers) = (Millis(step.now.0 - self.elected_at.0), step.services.controller_ips());
-        let commands = network::decide(step.view, &self.directories, &self.reports, led_for, &controllers);
+        let mut commands = network::decide(step.view, &self.directories, &self.reports, led_for, &controllers);
+        self.handovers.hold_back(&mut commands, step);
         self.propose_next(commands, step);
     }
 
@@ -112,6 +118,12 @@ impl<L: DirectoryLink> Duty for DirectorySync<L> {
             Event::Tick => step.after(IDLE_INTERVAL, Event::Tick),
             Event::Reported => self.is_awaiting_report = false,
             Event::MaySend => {}
+            Event::Copied(key, result) => {
+                self.handovers.end(key);
+                if let Err(error) = result {
+                    tracing::warn!(%error, "a load balancer moves without its open connections");
+                }
+            }
             Event::Proposed(rest, Ok(_)) => return self.propose_next(rest, step),
             Event::Proposed(_, Err(error)) => {
                 tracing::debug!(%error, "cannot commit what hosts report about networks; retrying");

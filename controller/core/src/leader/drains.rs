@@ -35,6 +35,8 @@ pub(super) enum Event {
 impl Duty for Drains {
     type Event = Event;
 
+    const RESTS_IN_SHUTDOWN: bool = true;
+
     fn look(&mut self, step: &mut Step<'_, Event>) {
         let view = step.view;
         let mut drains = view.drains.values().filter(|drain| !is_settled(drain)).peekable();

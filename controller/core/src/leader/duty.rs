@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, mpsc};
 
-use berth_model::failover::{Bmc, BmcReading, PowerAction};
+use berth_model::failover::Bmc;
 use berth_model::host::Host;
 use berth_model::storage::{BackupAction, BackupAnswer, Peer, Task, TaskStatus};
 use berth_model::{HostUid, Millis, Name, Timestamp, Uid};
@@ -30,6 +30,9 @@ pub trait Duty: Send + 'static {
     /// Whether its steps run in the loop itself and without rest. They must then take no more than milliseconds. Those of
     /// other duties run on threads beside the loop.
     const IS_URGENT: bool = false;
+
+    /// Whether it looks for no new work while the cluster shuts down.
+    const RESTS_IN_SHUTDOWN: bool = false;
 
     /// Is called once, before the first look.
     fn start(&mut self, _step: &mut Step<'_, Self::Event>) {}
@@ -162,25 +165,14 @@ impl<'a, E: Send + 'static> Step<'a, E> {
         self.request(Request::Call(host, call));
     }
 
-    pub(super) fn read_bmc(
+    pub(super) fn call_bmc<T>(
         &mut self,
         bmc: &Bmc,
-        to_event: impl FnOnce(Result<BmcReading, String>) -> E + Send + 'static,
+        call: impl FnOnce(Reply<Result<T, String>>) -> BmcCall,
+        to_event: impl FnOnce(Result<T, String>) -> E + Send + 'static,
     ) {
         match BmcAccess::open(self.view, bmc, self.services.seal()) {
-            Ok(access) => self.request(Request::Bmc(access, BmcCall::Read(self.reply(to_event)))),
-            Err(reason) => self.after(Millis(0), to_event(Err(reason))),
-        }
-    }
-
-    pub(super) fn switch_power(
-        &mut self,
-        bmc: &Bmc,
-        action: PowerAction,
-        to_event: impl FnOnce(Result<(), String>) -> E + Send + 'static,
-    ) {
-        match BmcAccess::open(self.view, bmc, self.services.seal()) {
-            Ok(access) => self.request(Request::Bmc(access, BmcCall::Switch(action, self.reply(to_event)))),
+            Ok(access) => self.request(Request::Bmc(access, call(self.reply(to_event)))),
             Err(reason) => self.after(Millis(0), to_event(Err(reason))),
         }
     }

@@ -9,15 +9,16 @@
 //! proof), and a new leader gathers it afresh.
 
 mod counters;
+mod power;
+mod sparing;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_model::failover::{
-    Bmc, BmcReading, FailoverTimes, Fence, FenceDelay, FenceProof, Guard, PowerAction, WitnessCall,
-};
+use berth_model::failover::{BmcReading, FailoverTimes, FenceDelay, FenceProof, Guard, WitnessCall};
 use berth_model::host::{Host, Liveness};
 use berth_model::{HostUid, Millis, Name, Revision};
+use berth_planner::PlannerIndex;
 use berth_state::failover::FailoverCommand;
 use berth_state::{Body, Cluster};
 
@@ -27,6 +28,8 @@ use crate::liveness::STALL_AFTER;
 use crate::ports::CallError;
 use crate::reconcile;
 use counters::Counters;
+use power::{BmcCalls, BmcQuery};
+use sparing::{Silences, Sparing};
 
 /// Adds twice to the time of a failover.
 const TICK: Millis = Millis(200);
@@ -39,9 +42,6 @@ const SILENCE_UNDER_NEW_LEADER: Millis = Millis::seconds(30);
 const WITNESSES_PER_READ: usize = 2;
 /// Time without progress after which operators are told that there is no witness.
 const NO_WITNESS_AFTER: Millis = Millis::seconds(15);
-/// Pause between two calls to a BMC that answers, and to one that does not.
-const BMC_PAUSE: Millis = Millis(400);
-const BMC_PAUSE_AFTER_FAILURE: Millis = Millis::seconds(3);
 
 pub(super) struct Fencing {
     /// Every lease of an earlier leader began before this.
@@ -54,6 +54,8 @@ pub(super) struct Fencing {
     next_confirmation_at: Option<Millis>,
     read_count: usize,
     suspects: BTreeMap<HostUid, Suspect>,
+    /// Filled only while a BMC may be needed.
+    index: PlannerIndex,
 }
 
 /// A host that is silent or has a fence without a proof.
@@ -66,20 +68,12 @@ struct Suspect {
     next_read_at: Millis,
     /// When a witness last answered, or else when the first was needed.
     answered_at: Millis,
-    is_calling_bmc: bool,
-    next_bmc_call_at: Millis,
-    /// When the latest reading of "off" was requested.
-    off_at: Option<Millis>,
+    bmc_calls: BmcCalls,
+    sparing: Sparing,
+    /// Whether it has shown no sign of life for as long as its BMC must wait.
+    is_bmc_wait_over: bool,
     next_proposal_at: Millis,
     next_note_at: Millis,
-}
-
-/// A read of a BMC, requested after this fence was seen in the state.
-pub(super) struct BmcQuery {
-    host: HostUid,
-    fence: Revision,
-    bmc: Bmc,
-    asked_at: Millis,
 }
 
 pub(super) enum Event {
@@ -87,7 +81,7 @@ pub(super) enum Event {
     Confirmed { asked_at: Option<Millis> },
     Witnessed { calls: Vec<(HostUid, WitnessCall)>, asked_at: Millis, answer: Result<Vec<u64>, CallError> },
     BmcRead(BmcQuery, Result<BmcReading, String>),
-    BmcSwitched { host: HostUid, result: Result<(), String> },
+    BmcSwitched(BmcQuery, Result<(), String>),
     Proposed,
 }
 
@@ -119,19 +113,15 @@ impl Duty for Fencing {
                 }
             }
             Event::BmcRead(query, reading) => self.handle_bmc_reading(query, reading, step),
-            Event::BmcSwitched { host, result } => self.end_bmc_call(host, result, step.now),
+            Event::BmcSwitched(query, result) => self.handle_bmc_switch(query, result, step),
             Event::Proposed => {}
         }
     }
 }
 
 fn is_needed(view: &Cluster) -> bool {
-    let has_work = |host: &Arc<Host>| host.failover.guard.is_some() || open_fence(host).is_some();
+    let has_work = |host: &Arc<Host>| host.failover.guard.is_some() || view.open_fence(host).is_some();
     view.is_failover_active() || view.hosts.values().any(has_work)
-}
-
-fn open_fence(host: &Host) -> Option<Fence> {
-    host.failover.fence.filter(|fence| fence.proof.is_none())
 }
 
 const fn plus(time: Millis, span: Millis) -> Millis {
@@ -156,6 +146,7 @@ impl Fencing {
             next_confirmation_at: Some(now),
             read_count: 0,
             suspects: BTreeMap::new(),
+            index: PlannerIndex::default(),
         }
     }
 
@@ -176,6 +167,7 @@ impl Fencing {
             .retain(|(heard_at, host)| now < plus(*heard_at, FailoverTimes::SILENCE) && host.failover.fence.is_none());
         talking.sort_by_key(|(heard_at, _)| std::cmp::Reverse(*heard_at));
         let (mut earlier, mut reads, mut bodies) = (std::mem::take(&mut self.suspects), BTreeMap::new(), Vec::new());
+        let silences = Silences { heard: &heard, listening_since: self.listening_since };
         for host in view.hosts.values() {
             let heard_at = heard.get(&host.uid()).copied().unwrap_or_default().max(self.term_started_at);
             let Some(mut suspect) = self.suspect(view, host, heard_at, earlier.remove(&host.uid()), now) else {
@@ -184,16 +176,21 @@ impl Fencing {
             for call in suspect.due_reads(host, now) {
                 reads.entry(call.slot.pool.clone()).or_insert_with(Vec::new).push((host.uid(), call));
             }
-            suspect.call_bmc_if_due(host, step);
+            if host.failover.bmc.is_some() {
+                self.consider_bmc(&mut suspect, host, &silences, step);
+            }
             // A leader that hears nobody is cut off itself, and has no host for the VMs.
             let command = suspect.completion(host, now).or_else(|| {
                 let is_due = !talking.is_empty() && self.is_fence_due(&suspect, host, step);
                 is_due.then(|| FailoverCommand::Fence { host: host.uid() })
             });
             bodies.extend(command.filter(|_| take_turn(&mut suspect.next_proposal_at, now)).map(Body::from));
-            let note = suspect.delay_note(host, now);
+            let note = suspect.delay_note(view, host, now);
             bodies.extend(note.filter(|_| take_turn(&mut suspect.next_note_at, now)).map(Body::from));
             self.suspects.insert(host.uid(), suspect);
+        }
+        if self.suspects.is_empty() && !earlier.is_empty() {
+            self.index = PlannerIndex::default();
         }
         for (pool, calls) in reads {
             self.ask_witnesses(&pool, &calls, talking.iter().map(|(_, host)| host.as_ref()), step);
@@ -212,7 +209,7 @@ impl Fencing {
         earlier: Option<Suspect>,
         now: Millis,
     ) -> Option<Suspect> {
-        let fence = open_fence(host).map(|fence| fence.id);
+        let fence = view.open_fence(host).map(|fence| fence.id);
         let is_silent = now >= plus(heard_at.max(self.listening_since), FailoverTimes::SILENCE);
         if fence.is_none() && !(is_silent && host.failover.fence.is_none() && view.has_vms_to_recover(host)) {
             return None;
@@ -226,26 +223,59 @@ impl Fencing {
         suspect.heard_at = heard_at;
         if let (Some(id), None) = (fence, suspect.fence) {
             (suspect.fence, suspect.next_read_at, suspect.next_proposal_at) = (Some(id), now, now);
+            suspect.bmc_calls.next_at = now;
         }
         Some(suspect)
     }
 
-    fn is_fence_due(&self, suspect: &Suspect, host: &Host, step: &Step<'_, Event>) -> bool {
-        // A keeper that has not learnt of a shorter lease still counts slowly.
-        let lease = host
-            .failover
-            .guard
-            .as_ref()
-            .map_or_else(|| step.view.failover_settings().lease, |guard| guard.longest_lease);
-        let stillness = FailoverTimes { lease }.stillness();
-        let is_dead = match counting_guard(host) {
-            Some(guard) => guard.all_slots().all(|slot| suspect.counters.has_stood_still(slot, stillness)),
-            None if suspect.heard_at <= self.listening_since => {
-                step.now >= plus(self.listening_since, SILENCE_UNDER_NEW_LEADER)
+    /// Whether a host has shown no sign of life for this long, beyond the silence that made it a suspect.
+    fn has_been_still(&self, suspect: &Suspect, host: &Host, duration: Millis, now: Millis) -> bool {
+        match counting_guard(host) {
+            // The counters of a fenced host are no longer read.
+            _ if suspect.fence.is_some() => {
+                let last_sign = suspect.counters.last_count().unwrap_or_default().max(suspect.heard_at);
+                now >= plus(last_sign.max(self.listening_since), duration)
+                    && now >= plus(suspect.heard_at, FailoverTimes::SILENCE)
             }
-            None => step.now >= plus(plus(suspect.heard_at, FailoverTimes::SILENCE), stillness),
-        };
-        suspect.fence.is_none() && is_dead && step.view.fence_obstacle(host, step.services.wall_clock()).is_none()
+            Some(guard) => guard.all_slots().all(|slot| suspect.counters.has_stood_still(slot, duration)),
+            None if suspect.heard_at <= self.listening_since => {
+                now >= plus(self.listening_since, SILENCE_UNDER_NEW_LEADER.max(duration))
+            }
+            None => now >= plus(plus(suspect.heard_at, FailoverTimes::SILENCE), duration),
+        }
+    }
+
+    fn consider_bmc(
+        &mut self,
+        suspect: &mut Suspect,
+        host: &Host,
+        silences: &Silences<'_>,
+        step: &mut Step<'_, Event>,
+    ) {
+        suspect.sparing.look_for_common_cause(host, silences, step);
+        let may_be_dead = self.has_been_still(suspect, host, times_of(step.view, host).stillness(), step.now);
+        let wait = step.view.failover_settings().bmc_wait();
+        suspect.is_bmc_wait_over = may_be_dead && self.has_been_still(suspect, host, wait, step.now);
+        if suspect.is_bmc_wait_over {
+            suspect.sparing.look_for_place(host, &mut self.index, step);
+        }
+        if may_be_dead {
+            suspect.call_bmc_if_due(host, step);
+        }
+    }
+
+    /// A fence takes the slots of a host away, so it begins only when a proof is near. That costs no time: the lease counts
+    /// from the last count.
+    fn is_fence_due(&self, suspect: &Suspect, host: &Host, step: &Step<'_, Event>) -> bool {
+        let times = times_of(step.view, host);
+        let is_lease_over = counting_guard(host).is_some_and(|guard| guard.stops_vms)
+            && self.has_been_still(suspect, host, times.lease, step.now);
+        let has_use_for_bmc = host.failover.has_verified_bmc()
+            && self.has_been_still(suspect, host, times.stillness(), step.now)
+            && (suspect.bmc_calls.seems_off || suspect.may_lose_power());
+        suspect.fence.is_none()
+            && (is_lease_over || has_use_for_bmc)
+            && step.view.fence_obstacle(host, step.services.wall_clock()).is_none()
     }
 
     /// `talking` are the hosts that send heartbeats, beginning with the one that was heard last.
@@ -274,42 +304,13 @@ impl Fencing {
             step.call(witness, HostCall::Witness(requests, reply));
         }
     }
+}
 
-    fn handle_bmc_reading(
-        &mut self,
-        BmcQuery { host: uid, fence, bmc, asked_at }: BmcQuery,
-        reading: Result<BmcReading, String>,
-        step: &mut Step<'_, Event>,
-    ) {
-        let host = step.view.hosts.get(&uid).filter(|host| open_fence(host).is_some_and(|open| open.id == fence));
-        // The reading says nothing about the machine of a BMC that an operator has set since.
-        let Some(host) = host.filter(|host| host.failover.bmc.as_ref() == Some(&bmc)) else {
-            return self.end_bmc_call(uid, Ok(()), step.now);
-        };
-        let checked = reading.and_then(|reading| {
-            reading.check_machine(host.failover.machine_uuid.as_deref())?;
-            Ok(reading.is_off)
-        });
-        if checked == Ok(false) {
-            // That it accepts this proves nothing: only the next reading does.
-            return step.switch_power(&bmc, PowerAction::Off, move |result| Event::BmcSwitched { host: uid, result });
-        }
-        if let Some(suspect) = self.suspects.get_mut(&uid).filter(|suspect| suspect.fence == Some(fence))
-            && checked.is_ok()
-        {
-            suspect.off_at = Some(asked_at);
-        }
-        self.end_bmc_call(uid, checked.map(drop), step.now);
-    }
-
-    fn end_bmc_call(&mut self, host: HostUid, result: Result<(), String>, now: Millis) {
-        let Some(suspect) = self.suspects.get_mut(&host) else { return };
-        let pause = if result.is_ok() { BMC_PAUSE } else { BMC_PAUSE_AFTER_FAILURE };
-        (suspect.is_calling_bmc, suspect.next_bmc_call_at) = (false, plus(now, pause));
-        if let Err(reason) = result {
-            tracing::warn!(host.id = %host, "cannot fence a host by its BMC: {reason}");
-        }
-    }
+/// A keeper that has not learnt of a shorter lease still counts slowly.
+fn times_of(view: &Cluster, host: &Host) -> FailoverTimes {
+    let lease =
+        host.failover.guard.as_ref().map_or_else(|| view.failover_settings().lease, |guard| guard.longest_lease);
+    FailoverTimes { lease }
 }
 
 /// The guard of a host whose keeper is known to raise counters.
@@ -326,29 +327,11 @@ impl Suspect {
         open.map(|slot| WitnessCall { slot: slot.clone(), revokes }).collect()
     }
 
-    fn call_bmc_if_due(&mut self, host: &Host, step: &mut Step<'_, Event>) {
-        let (Some(fence), Some(bmc)) = (self.fence, &host.failover.bmc) else { return };
-        let is_due = self.next_bmc_call_at <= step.now && self.is_silent_at(step.now);
-        if is_due && !self.is_calling_bmc && !self.is_switched_off() {
-            self.is_calling_bmc = true;
-            let query = BmcQuery { host: host.uid(), fence, bmc: bmc.clone(), asked_at: step.now };
-            step.read_bmc(bmc, move |reading| Event::BmcRead(query, reading));
-        }
-    }
-
-    fn is_silent_at(&self, time: Millis) -> bool {
-        plus(self.heard_at, FailoverTimes::SILENCE) <= time
-    }
-
-    /// A host that talks is not off, whatever its BMC says. Its last words may arrive late, so the BMC is asked again.
-    fn is_switched_off(&self) -> bool {
-        self.off_at.is_some_and(|off_at| self.is_silent_at(off_at))
-    }
-
     fn completion(&self, host: &Host, now: Millis) -> Option<FailoverCommand> {
         let fence = self.fence?;
         let by_bmc = self.is_switched_off().then_some(FenceProof::Bmc);
-        let by_lease = self.lease_end(host).filter(|end| *end <= now).map(|_| FenceProof::Lease);
+        let lacks_proof = host.failover.fence.is_some_and(|fence| fence.proof.is_none());
+        let by_lease = self.lease_end(host).filter(|end| lacks_proof && *end <= now).map(|_| FenceProof::Lease);
         by_bmc.or(by_lease).map(|proof| FailoverCommand::CompleteFence { host: host.uid(), fence, proof })
     }
 
@@ -360,15 +343,17 @@ impl Suspect {
         Some(plus(last_start, FailoverTimes { lease: guard.longest_lease }.wait()))
     }
 
-    fn delay_note(&self, host: &Host, now: Millis) -> Option<FailoverCommand> {
-        let guard = counting_guard(host).filter(|_| host.liveness != Liveness::Alive)?;
-        let needs_witness = self.fence.is_none() || guard.stops_vms && self.lease_end(host).is_none();
+    fn delay_note(&self, view: &Cluster, host: &Host, now: Millis) -> Option<FailoverCommand> {
+        let is_needed = |guard: &Guard| self.fence.is_none() || guard.stops_vms && self.lease_end(host).is_none();
         let is_recent = |time: Millis| now < plus(time, NO_WITNESS_AFTER);
-        let delay = match self.counters.changed_at {
-            Some(changed_at) if self.fence.is_none() && is_recent(changed_at) => FenceDelay::StillCounting,
-            Some(_) | None if needs_witness && !is_recent(self.answered_at) => FenceDelay::NoWitness,
-            Some(_) | None => return None,
+        let delay = if self.fence.is_none() && self.counters.changed_at.is_some_and(is_recent) {
+            FenceDelay::StillCounting
+        } else if counting_guard(host).is_some_and(is_needed) && !is_recent(self.answered_at) {
+            FenceDelay::NoWitness
+        } else {
+            self.sparing.reason().filter(|_| self.is_bmc_wait_over && view.handles_outages())?
         };
-        (host.failover.delay != Some(delay)).then(|| FailoverCommand::NoteDelay { host: host.uid(), delay })
+        let is_new = host.liveness != Liveness::Alive && host.failover.delay != Some(delay);
+        is_new.then(|| FailoverCommand::NoteDelay { host: host.uid(), delay })
     }
 }

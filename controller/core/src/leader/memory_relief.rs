@@ -41,6 +41,8 @@ pub(super) enum Event {
 impl Duty for MemoryRelief {
     type Event = Event;
 
+    const RESTS_IN_SHUTDOWN: bool = true;
+
     fn look(&mut self, step: &mut Step<'_, Event>) {
         let (view, now) = (step.view, step.now);
         let short: Vec<&Arc<Host>> = view.hosts.values().filter(|host| is_short(host)).collect();

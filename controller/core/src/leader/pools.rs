@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use berth_model::host::{Host, Liveness};
-use berth_model::storage::{Pool, PoolOnHost, PoolProbe};
+use berth_model::storage::{LockRelease, Pool, PoolOnHost, PoolProbe};
 use berth_model::{Generation, HostUid, Millis, Uid};
 use berth_state::Cluster;
 use berth_state::storage::StorageCommand;
@@ -89,6 +89,7 @@ impl Duty for Pools {
         self.answered_at.retain(|host, answered_at| {
             inputs.pools.len() == 1 && inputs.alive_hosts.contains(host) && now.0 < answered_at.0 + IDLE_INTERVAL.0
         });
+        self.proofs.remember_users(view);
         self.proofs.advance();
         let mut writers = VecDeque::new();
         for pool in view.pools() {
@@ -202,7 +203,11 @@ fn pool_states(
         answer => answer?.into_iter(),
     };
     let state_of = |(pool, known): (&Pool, Option<PoolOnHost>)| {
-        Some((pool.meta.uid, limit_pool_state(pool, known.or_else(|| answers.next())?)))
+        let mut state = limit_pool_state(pool, known.or_else(|| answers.next())?);
+        if let (PoolOnHost::Ready { capabilities, .. }, false) = (&mut state, view.handles_outages()) {
+            capabilities.locks = LockRelease::default();
+        }
+        Some((pool.meta.uid, state))
     };
     Ok(view.pools().zip(known).filter_map(state_of).collect())
 }

@@ -47,6 +47,8 @@ pub(super) enum Event {
 impl Duty for Rebalance {
     type Event = Event;
 
+    const RESTS_IN_SHUTDOWN: bool = true;
+
     fn start(&mut self, step: &mut Step<'_, Event>) {
         self.last_entry = (step.view.last_entry_time, step.now);
         step.after(SEARCH_INTERVAL, Event::SearchDue);

@@ -34,6 +34,8 @@ pub(super) enum Event {
 impl Duty for Renewals {
     type Event = Event;
 
+    const RESTS_IN_SHUTDOWN: bool = true;
+
     fn look(&mut self, step: &mut Step<'_, Event>) {
         let (view, now) = (step.view, step.now);
         self.attempts.retain(|vm, _| view.vms.get(vm).is_some_and(|vm| vm.has_old_qemu()));

@@ -15,7 +15,7 @@ use berth_planner::CpuUse;
 use berth_state::{Body, CommandAnswer};
 use futures::future::BoxFuture;
 
-use crate::ports::{BmcAccess, CallError, ConsensusError};
+use crate::ports::{BmcAccess, CallError, ConsensusError, Handover};
 
 /// The result of a proposal: one answer for each command.
 pub type Proposed = Result<Vec<CommandAnswer>, ConsensusError>;
@@ -50,12 +50,16 @@ pub enum HostCall {
     ListDisks(DiskSearch, Reply<Result<DiskListing, CallError>>),
     ReadCpuUse(Reply<Result<CpuUse, CallError>>),
     Witness(Vec<WitnessCall>, Reply<Result<Vec<u64>, CallError>>),
+    /// To this leader.
+    Invite(Reply<Result<Option<String>, CallError>>),
+    CopyConnections(Handover, Reply<Result<(), CallError>>),
 }
 
 /// See [`crate::ports::Hosts`].
 #[derive(Debug)]
 pub enum BmcCall {
     Read(Reply<Result<BmcReading, String>>),
+    Check(Reply<Result<BmcReading, String>>),
     Switch(PowerAction, Reply<Result<(), String>>),
 }
 

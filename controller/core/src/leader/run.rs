@@ -173,8 +173,16 @@ impl Controller {
                 HostCall::ListDisks(search, reply) => reply.send(hosts.list_disks(&host, &search).await),
                 HostCall::ReadCpuUse(reply) => reply.send(hosts.read_cpu_use(&host).await),
                 HostCall::Witness(calls, reply) => reply.send(hosts.witness(&host, &calls).await),
+                HostCall::Invite(reply) => reply.send(match self.control.invitation(false) {
+                    Some(invitation) => hosts.invite(&host, &invitation).await,
+                    None => Err(crate::ports::CallError::Failed("no leader is known".into())),
+                }),
+                HostCall::CopyConnections(handover, reply) => {
+                    reply.send(hosts.copy_connections(&host, &handover).await);
+                }
             },
             Request::Bmc(access, BmcCall::Read(reply)) => reply.send(hosts.read_bmc(&access).await),
+            Request::Bmc(access, BmcCall::Check(reply)) => reply.send(hosts.check_bmc(&access).await),
             Request::Bmc(access, BmcCall::Switch(action, reply)) => {
                 reply.send(hosts.switch_power(&access, action).await);
             }

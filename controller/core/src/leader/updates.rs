@@ -67,6 +67,8 @@ pub(super) enum Event {
 impl Duty for Updates {
     type Event = Event;
 
+    const RESTS_IN_SHUTDOWN: bool = true;
+
     fn look(&mut self, step: &mut Step<'_, Event>) {
         let view = step.view;
         if requests(view) != self.requests {

@@ -57,7 +57,7 @@ impl FailoverMetrics {
                 Some(Some(_)) => metrics.completed_fences += 1,
             }
             match failover.delay {
-                None => {}
+                None | Some(FenceDelay::MayBeBooting | FenceDelay::NoPlace) => {}
                 Some(FenceDelay::StillCounting) => metrics.hosts_still_counting += 1,
                 Some(FenceDelay::NoWitness) => metrics.hosts_without_witness += 1,
             }

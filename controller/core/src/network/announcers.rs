@@ -74,7 +74,7 @@ fn host_of(vm: &Vm) -> Option<HostUid> {
     vm.assignment.as_ref().map(|assignment| assignment.host)
 }
 
-/// A move ends the connections, so an address stays as long as its host is alive and can serve it. It does not wait
+/// A move can end connections that are just being opened, so an address stays as long as its host is alive and can serve it. It does not wait
 /// until the host is lost: two hosts that announce one address find out which is the newer.
 fn choose_host(
     view: &Cluster,

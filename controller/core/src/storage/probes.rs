@@ -4,7 +4,7 @@
 //! value. So neither an empty mount point nor a copy of the directory is taken for the pool. Only when all hosts that had
 //! it are dead, its marker must do.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::failover::KeeperStatus;
 use berth_model::host::{Host, Liveness};
@@ -17,6 +17,8 @@ use super::text::limit_text;
 
 /// Hosts that are asked to write, one after the other, before a pool counts as unavailable in a round.
 const MAX_WRITERS: usize = 4;
+/// Begins the reason of a host that was not asked, because no writer has succeeded.
+const OF_WRITER: &str = "on host ";
 
 /// What the leader knows about shared pools, all by the UID of the pool.
 #[derive(Debug, Default)]
@@ -28,6 +30,8 @@ pub(crate) struct ProbeRound {
     failures: BTreeMap<Uid, String>,
     /// The host that wrote last. After an outage of the share, it is the one that is known to have had the original.
     last_writers: BTreeMap<Uid, HostUid>,
+    /// The hosts that have read such a value, and whose mounts have at most hung since. The last writer may be the one host to which the share does not return.
+    last_users: BTreeMap<Uid, BTreeSet<HostUid>>,
 }
 
 /// A read-only pool takes no value, and a copy of it serves as well.
@@ -57,12 +61,38 @@ fn has_copy(view: &Cluster, pool: &Pool, host: &Host) -> bool {
     matches!(state, Some(PoolOnHost::Unavailable { reason }) if reason.contains(ShareProof::MISMATCH))
 }
 
+fn is_hung(view: &Cluster, pool: &Pool, host: &Host) -> bool {
+    let state = view.pool_on_host(pool, host.uid());
+    matches!(state, Some(PoolOnHost::Unavailable { reason }) if reason.contains(PoolOnHost::NO_ANSWER))
+}
+
 impl ProbeRound {
+    /// Whether a host has itself found that it cannot use a pool. If it finds other content, only an operator knows which is right.
+    pub(crate) fn has_found_loss(view: &Cluster, pool: &Pool, host: &Host) -> bool {
+        let state = view.pool_on_host(pool, host.uid());
+        matches!(state, Some(PoolOnHost::Unavailable { reason }) if !reason.starts_with(OF_WRITER))
+            && !has_copy(view, pool, host)
+    }
+
     /// Starts the next round.
     pub(crate) fn advance(&mut self) {
         self.number += 1;
         self.written.clear();
         self.failures.clear();
+    }
+
+    /// Call this before [`Self::advance`].
+    pub(crate) fn remember_users(&mut self, view: &Cluster) {
+        for pool in view.pools().filter(|pool| self.written.contains_key(&pool.meta.uid)) {
+            let users = view.hosts.values().filter(|host| view.pool_space(pool, host).is_ok());
+            let known = self.last_users.entry(pool.meta.uid).or_default();
+            known.extend(users.map(|host| host.uid()));
+            known.retain(|host| {
+                view.hosts
+                    .get(host)
+                    .is_some_and(|host| view.pool_space(pool, host).is_ok() || is_hung(view, pool, host))
+            });
+        }
     }
 
     /// The hosts that may write the value or the marker of a pool, in the order in which to ask them.
@@ -74,7 +104,13 @@ impl ProbeRound {
             return Vec::new();
         }
         let last = self.last_writers.get(&pool.meta.uid).copied();
-        let is_proven = |host: &&Host| Some(host.uid()) == last || view.pool_space(pool, host).is_ok();
+        // A host that has failed to read the value may have mounted a copy since, so it only counts when nobody has the pool.
+        let has_pool = |host: &Host| view.pool_space(pool, host).is_ok();
+        let last_users =
+            self.last_users.get(&pool.meta.uid).filter(|_| !view.hosts.values().any(|host| has_pool(host)));
+        let was_user =
+            |host: &Host| is_hung(view, pool, host) && last_users.is_some_and(|users| users.contains(&host.uid()));
+        let is_proven = |host: &&Host| Some(host.uid()) == last || has_pool(host) || was_user(host);
         let mut hosts: Vec<&Host> = view.hosts.values().map(AsRef::as_ref).collect();
         if hosts.iter().any(|host| is_proven(host) && !is_given_up(view, host)) {
             hosts.retain(is_proven);
@@ -102,7 +138,7 @@ impl ProbeRound {
     /// Records the answer of a writer. Returns whether it has written.
     pub(crate) fn record_write(&mut self, pool: &Pool, host: &Host, value: Uid, state: &PoolOnHost) -> bool {
         if let PoolOnHost::Unavailable { reason } = state {
-            self.failures.entry(pool.meta.uid).or_insert_with(|| format!("on host {}: {reason}", host.meta.name));
+            self.failures.entry(pool.meta.uid).or_insert_with(|| format!("{OF_WRITER}{}: {reason}", host.meta.name));
             return false;
         }
         self.written.insert(pool.meta.uid, value);

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use berth_model::host::Host;
+use berth_model::host::{Host, Liveness};
 use berth_model::storage::{
     BackupOptions, CopyMode, CopyTask, DiskCopy, DiskFile, DiskLocation, DiskOwner, Job, JobAction, JobResult, Peer,
     Snapshot, SnapshotConsistency, Work,
 };
+use berth_model::vm::GuestSupport;
 use berth_model::{Bytes, Millis, Name, Uid};
 use berth_state::Cluster;
 
@@ -85,7 +86,17 @@ pub(crate) fn job_task<'a>(
 pub(crate) fn firmware_task<'a>(view: &'a Cluster, job: &Job) -> Option<(&'a Host, Work)> {
     let vm = view.vms.get(&job.vm.filter(|_| job.action == JobAction::MoveVm && !job.is_cancelled)?)?;
     let disk = view.locate(&view.volume_file(&view.boot_disk(vm))?)?;
-    Some((view.hosts.get(&job.vm_host?)?, Work::SaveFirmware { vm: vm.uid(), disk }))
+    let host = view.hosts.get(&job.vm_host?)?;
+    // While it had the pool, the host has copied each change of UEFI variables and TPM state there.
+    let firmware = GuestSupport::required_by(&vm.spec.guest);
+    let is_complete =
+        !firmware.uefi && !firmware.tpm || disk.pool.kind.shares_sidecars() && host.inventory.has_release_0_3();
+    let cannot_help = host.liveness == Liveness::Lost
+        || view.pool(&disk.pool.name).is_some_and(|pool| view.pool_space(pool, host).is_err());
+    if cannot_help && is_complete && job.copies.is_empty() && disk.file.host.is_none() {
+        return None;
+    }
+    Some((host, Work::SaveFirmware { vm: vm.uid(), disk }))
 }
 
 /// A host that can open a file now, preferably one that has its image.

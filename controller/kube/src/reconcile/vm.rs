@@ -190,7 +190,7 @@ pub(super) fn update(draft: &mut Draft, stored: &KubeObject, object: &Value, pro
     let vm = find(draft, stored)?;
     let result = apply_pending(draft, stored, object, &vm, progress);
     // The VM is started again even if it could not get its changes.
-    if progress.is_restarting && is_confirmed_down(&vm) {
+    if progress.is_restarting && is_confirmed_down(&vm) && draft.view().shutdown().is_none() {
         progress.is_restarting = false;
         draft.push(&Actor::leader(), Body::StartVm { vm: vm.uid(), expect: Precondition::default() })?;
     }

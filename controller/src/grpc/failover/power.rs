@@ -69,6 +69,9 @@ async fn check_and_switch(
 ) -> Result<v1::PowerAnswer, Error> {
     let access = open_bmc(view, host, context.cluster_handle.seal())?;
     let is_off = is_machine_off(host, context.hosts.read_bmc(&access).await)?;
-    context.hosts.switch_power(&access, action).await.map_err(|reason| bmc_failure(host, &reason))?;
+    if let Err(reason) = context.hosts.switch_power(&access, action).await {
+        context.cluster_handle.note_failed_switch(host, &reason).await;
+        return Err(bmc_failure(host, &reason));
+    }
     Ok(v1::PowerAnswer { is_off })
 }

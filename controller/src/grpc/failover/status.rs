@@ -5,7 +5,8 @@ use berth_control::failover::forecast::{self, Stranding};
 use berth_control::failover::hosts::may_be_armed;
 use berth_control::failover::protection::{self, should_come_back};
 use berth_control::failover::reserve::{self, Amounts, ReserveFigures};
-use berth_model::failover::{FailoverTimes, FenceProof, WorstCaseTerm};
+use berth_control::failover::worst_case;
+use berth_model::failover::{FenceProof, WorstCaseTerm};
 use berth_model::host::Host;
 use berth_model::vm::Vm;
 use berth_model::{HostUid, Timestamp};
@@ -42,8 +43,11 @@ fn host_name(view: &Cluster, host: Option<HostUid>) -> String {
 /// None for a host that has nothing to do with failover.
 fn host_status(view: &Cluster, host: &Host, now: Timestamp) -> Option<v1::FailoverHost> {
     let protected_vms = to_u32(view.vms_on(host.uid()).filter(|vm| should_come_back(view, vm)).count());
-    let matters =
-        protected_vms > 0 || host.failover.bmc.is_some() || host.failover.fence.is_some() || may_be_armed(view, host);
+    let matters = protected_vms > 0
+        || host.failover.bmc.is_some()
+        || host.failover.fence.is_some()
+        || host.failover.turned_away.is_some()
+        || may_be_armed(view, host);
     matters.then(|| v1::FailoverHost {
         name: host.meta.name.to_string(),
         liveness: format!("{:?}", host.liveness),
@@ -72,18 +76,14 @@ fn reserve_to_wire(figures: &ReserveFigures) -> Vec<v1::ReservedResource> {
 
 pub(super) fn explanation(view: &Cluster, vm: &Vm, voters: &[Voter], now: Timestamp) -> v1::FailoverExplanation {
     let host = vm.assignment.as_ref().map(|assignment| assignment.host);
-    // Until it confirms a shorter lease, a keeper may use the earlier one.
-    let guard = host.and_then(|host| view.hosts.get(&host)?.failover.guard.as_ref());
-    let lease = view.failover_settings().lease.max(guard.map(|guard| guard.longest_lease).unwrap_or_default());
-    let times = FailoverTimes { lease };
     let term = |WorstCaseTerm { duration, description }| v1::WorstCaseTerm {
         duration_ms: duration.0,
         description: description.into(),
     };
     let worst_case = |proof| v1::WorstCase {
         proof: v1::FenceProof::from(proof).into(),
-        terms: times.worst_case(proof).into_iter().map(term).collect(),
-        total_ms: times.worst_case_total(proof).0,
+        terms: worst_case::terms(view, vm, proof).into_iter().map(term).collect(),
+        total_ms: worst_case::total(&worst_case::terms(view, vm, proof)).0,
         obstacle: protection::outlook_by(view, vm, proof).err().map(|cause| cause.to_string()).unwrap_or_default(),
     };
     let next_host = forecast::next_host(view, vm, voters, now);

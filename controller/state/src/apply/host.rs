@@ -100,7 +100,11 @@ fn apply_host_report(
         host.meta.name = facts.name.clone();
     }
     host.address.clone_from(&facts.address);
-    host.boot.clone_from(&facts.boot_id);
+    let has_booted =
+        std::mem::replace(&mut host.boot, facts.boot_id.clone()) != facts.boot_id && cluster.handles_outages();
+    if has_booted {
+        (host.failover.booted_at, host.failover.awaits_power) = (Some(at), false);
+    }
     merge_report(&mut host, report);
     remove_finished_evictions(&mut host, report);
     super::failover::merge_report(&mut host, report);
@@ -110,6 +114,9 @@ fn apply_host_report(
     }
     if before.as_deref() != Some(&host) {
         cluster.put_host(changes, host);
+    }
+    if has_booted {
+        super::failover::hold_after_boot(cluster, changes, facts.uid);
     }
     Ok(())
 }

@@ -153,13 +153,25 @@ pub(super) fn evict_vms(
         host.liveness = Liveness::Lost;
         host.liveness_since = cluster.last_entry_time;
     }
+    end_placements(cluster, changes, host, vms, with_disks);
+}
+
+/// Stores a host with evictions of these VMs. If it is not lost, it must have confirmed that they have ended.
+pub(super) fn end_placements(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    mut host: Host,
+    vms: &[Vm],
+    with_disks: bool,
+) {
     let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
+    let has_ended = host.liveness != Liveness::Lost;
     for vm in vms {
         let Some(Assignment { epoch, resources, .. }) = vm.assignment.clone() else { continue };
         host.evictions.retain(|eviction| eviction.vm != vm.uid());
         let stamp = Stamp { incarnation, epoch };
         let (volumes, with_disk) = (vm.all_volumes().collect(), with_disks || vm.meta.is_deleting());
-        host.evictions.push(Eviction { vm: vm.uid(), stamp, resources, volumes, with_disk });
+        host.evictions.push(Eviction { vm: vm.uid(), stamp, resources, volumes, with_disk, has_ended });
     }
     host.evictions.sort_by_key(|eviction| eviction.vm);
     cluster.put_host(changes, host);

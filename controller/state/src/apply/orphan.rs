@@ -244,7 +244,7 @@ fn evict_duplicate(cluster: &mut Cluster, changes: &mut Vec<Change>, target: &Ho
     let mut host = target.clone();
     host.evictions.retain(|existing_eviction| existing_eviction.vm != uid);
     let stamp = Stamp { incarnation, epoch: Epoch(cluster.revision.next().0) };
-    host.evictions.push(Eviction { vm: uid, stamp, resources, volumes, with_disk: true });
+    host.evictions.push(Eviction { vm: uid, stamp, resources, volumes, with_disk: true, has_ended: false });
     host.evictions.sort_by_key(|existing_eviction| existing_eviction.vm);
     cluster.put_host(changes, host);
 }

@@ -5,7 +5,9 @@
 
 use berth_model::VmUid;
 use berth_model::host::Liveness;
-use berth_model::vm::{DomainState, NotStartedReason, Observed, Power, RunHistory, RunStrategy, Vm, should_start};
+use berth_model::vm::{
+    DomainState, Hold, NotStartedReason, Observed, Power, RunHistory, RunStrategy, Vm, should_start,
+};
 
 use super::vm::find_undeleted_vm;
 use super::{hotplug, migration};
@@ -48,7 +50,15 @@ pub(super) fn start(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     let current = find_undeleted_vm(cluster, uid, expect)?;
-    let vm = started(&current)?;
+    if cluster.shutdown().is_some() {
+        return Err(invalid_vm_state_error(
+            &current,
+            "started",
+            "the cluster shuts down; 'berth cluster start' ends that",
+        ));
+    }
+    let mut vm = started(&current)?;
+    vm.hold.take_if(|hold| *hold == Hold::Turn);
     if vm != *current {
         put_vm_that_may_start(cluster, changes, vm);
     }

@@ -3,7 +3,8 @@
 use berth_model::access::Right;
 use berth_model::failover::{Bmc, BmcCheck, FailoverSettings, FenceDelay, FenceProof, Protection};
 use berth_model::host::OtherMachine;
-use berth_model::{HostUid, Millis, Name, Revision, Timestamp};
+use berth_model::vm::Hold;
+use berth_model::{HostUid, Millis, Name, Revision, Timestamp, VmUid};
 
 use crate::{Body, Precondition};
 
@@ -67,6 +68,37 @@ pub enum FailoverCommand {
         host: HostUid,
         machine: Option<OtherMachine>,
     },
+    /// The leader switches a machine off that it is to switch on again, or has done the latter.
+    NoteAwaitsPower {
+        host: HostUid,
+        awaits_power: bool,
+    },
+    /// The leader has called a host without a session.
+    NoteTurnedAway {
+        host: HostUid,
+        reason: Option<String>,
+    },
+    /// The leader keeps a VM down, or lets it run. Rejected unless its hold is `from`.
+    SetHold {
+        vm: VmUid,
+        from: Option<Hold>,
+        to: Option<Hold>,
+    },
+    /// The leader takes a VM from a host that has given it up, and has confirmed its end.
+    ReleaseVm {
+        vm: VmUid,
+    },
+    /// An operator shuts all guests down. A second request can only shorten their time.
+    BeginShutdown {
+        within: Millis,
+        is_for_guests_only: bool,
+    },
+    /// An operator is about to have the machines switched off. Rejected while the guests have time left, and need it.
+    NotePowerOff,
+    /// The leader ends the shutdown that began at this time, or an operator any.
+    EndShutdown {
+        since: Option<Timestamp>,
+    },
 }
 
 impl From<FailoverCommand> for Body {
@@ -91,6 +123,13 @@ impl FailoverCommand {
             Self::Fence { .. } => "FenceHost",
             Self::CompleteFence { .. } => "CompleteFence",
             Self::NoteOtherMachine { .. } => "NoteOtherMachine",
+            Self::NoteAwaitsPower { .. } => "NoteAwaitsPower",
+            Self::NoteTurnedAway { .. } => "NoteTurnedAway",
+            Self::SetHold { .. } => "SetHold",
+            Self::ReleaseVm { .. } => "ReleaseVm",
+            Self::BeginShutdown { .. } => "BeginShutdown",
+            Self::NotePowerOff => "NotePowerOff",
+            Self::EndShutdown { .. } => "EndShutdown",
         }
     }
 
@@ -99,7 +138,10 @@ impl FailoverCommand {
     /// Whoever configures fencing decides when hosts count as dead. A BMC's address gets the secret.
     pub(crate) fn required_rights(&self) -> Option<Vec<(Right, Option<Name>)>> {
         Some(match self {
-            Self::Configure { .. } => vec![(Right::HostConfirmDead, None)],
+            Self::Configure { .. }
+            | Self::BeginShutdown { .. }
+            | Self::NotePowerOff
+            | Self::EndShutdown { since: None } => vec![(Right::HostConfirmDead, None)],
             Self::Suspend { .. } => vec![(Right::HostUpdate, None)],
             Self::SetBmc { bmc, .. } => {
                 let of_secret = bmc.as_ref().map(|bmc| (Right::SecretUse, Some(bmc.secret.project.clone())));
@@ -112,6 +154,11 @@ impl FailoverCommand {
             | Self::NoteBmc { .. }
             | Self::NoteDelay { .. }
             | Self::NoteOtherMachine { .. }
+            | Self::NoteAwaitsPower { .. }
+            | Self::NoteTurnedAway { .. }
+            | Self::SetHold { .. }
+            | Self::ReleaseVm { .. }
+            | Self::EndShutdown { since: Some(_) }
             | Self::Fence { .. }
             | Self::CompleteFence { .. } => return None,
         })

@@ -2,6 +2,7 @@
 
 mod command;
 mod obstacles;
+mod outages;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

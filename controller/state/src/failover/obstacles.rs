@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use berth_model::failover::{FailoverMode, FailoverSettings, FenceProof, Protection};
+use berth_model::failover::{FailoverMode, FailoverSettings, Fence, FenceProof, Protection};
 use berth_model::host::Host;
 use berth_model::storage::{DiskFile, PoolOnHost};
 use berth_model::vm::{GuestSupport, RunStrategy, Vm};
@@ -115,12 +115,28 @@ impl Cluster {
 
     /// Whether a fence of this host would bring back a VM. A host whose VMs are all stopped may be restarted in peace.
     pub fn has_vms_to_recover(&self, host: &Host) -> bool {
-        let can_fail_over = |vm: &Vm| {
-            self.recovery_obstacle(vm, host, FenceProof::Lease).is_none()
-                || host.failover.has_verified_bmc() && self.recovery_obstacle(vm, host, FenceProof::Bmc).is_none()
+        self.protected_vms_on(host.uid()).any(|vm| {
+            self.is_recovered_by(vm, host, FenceProof::Lease)
+                || host.failover.has_verified_bmc() && self.is_recovered_by(vm, host, FenceProof::Bmc)
+        })
+    }
+
+    /// The fence of a host, if it lacks a proof. A lease that ends before the BMC is used may leave VMs that only the BMC can free.
+    pub fn open_fence(&self, host: &Host) -> Option<Fence> {
+        let needs_bmc = || {
+            self.handles_outages()
+                && self.is_failover_active()
+                && host.failover.has_verified_bmc()
+                && self.vms_on(host.uid()).any(|vm| self.is_recovered_by(vm, host, FenceProof::Bmc))
         };
-        self.protected_vms_on(host.uid())
-            .any(|vm| can_fail_over(vm) && (runs_after_eviction(vm) || self.is_held_by_drain(vm)))
+        host.failover.fence.filter(|fence| fence.proof.is_none_or(|proof| proof == FenceProof::Lease && needs_bmc()))
+    }
+
+    /// Whether a fence with this proof would take a VM from `host`, and the next host would start it.
+    pub fn is_recovered_by(&self, vm: &Vm, host: &Host, proof: FenceProof) -> bool {
+        vm.spec.mobility.protection.is_on()
+            && self.recovery_obstacle(vm, host, proof).is_none()
+            && (runs_after_eviction(vm) || self.is_held_by_drain(vm))
     }
 
     /// Whether a VM is stopped only for a cold move. Its drain starts it again, also after a failover.

@@ -175,9 +175,10 @@ impl Cluster {
             .find(|migration| ended_placement(migration) == Some((host, eviction.stamp.epoch)))
     }
 
-    /// Whether an eviction only removes the copy of a guest that lost a migration, and so never runs again.
+    /// Whether an eviction only removes a guest that never runs again: it was given up, or has lost a migration.
     pub fn is_inert_eviction(&self, host: HostUid, eviction: &Eviction) -> bool {
-        self.migration_behind(host, eviction).is_some_and(|migration| !migration.is_source_outdated)
+        eviction.has_ended
+            || self.migration_behind(host, eviction).is_some_and(|migration| !migration.is_source_outdated)
     }
 
     /// Whether a migration has ended, and the host that lost the VM has removed its domain.

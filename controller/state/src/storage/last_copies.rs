@@ -6,10 +6,11 @@ use std::sync::Arc;
 use berth_model::VolumeUid;
 use berth_model::host::Host;
 use berth_model::image::{ImageOnHost, Sha256Digest};
-use berth_model::vm::Vm;
+use berth_model::vm::{RunStrategy, Vm};
 use berth_model::volume::Volume;
 
 use crate::Cluster;
+use crate::failover::{RecoveryObstacle, runs_after_eviction};
 use crate::restore::are_disks_withheld;
 
 impl Cluster {
@@ -32,6 +33,28 @@ impl Cluster {
         let images = self.images_only_on(host).into_iter();
         let images = images.map(|image| self.describe_image(image) + doubt.as_deref().unwrap_or_default());
         images.chain(volumes).chain(snapshots).chain(boot_disks).chain(orphans).collect()
+    }
+
+    /// What the cluster would miss on a new installation of this host. It would take an empty disk for the old one.
+    pub fn loss_by_reinstalling(&self, host: &Host) -> Option<String> {
+        for vm in self.vms_on(host.uid()) {
+            let must_not_run_again =
+                vm.effective_run_strategy() != RunStrategy::Halted && !vm.power.paused && !runs_after_eviction(vm);
+            let loss = if !self.is_shared_pool(self.boot_disk(vm).storage.pool_name()) {
+                "the boot disk"
+            } else if self.disk_obstacle_to_recovery(vm) == Some(RecoveryObstacle::LocalFirmware) {
+                "the UEFI variables or the TPM"
+            } else if must_not_run_again && !vm.meta.is_deleting() {
+                "the record of the runs"
+            } else {
+                continue;
+            };
+            return Some(format!("{loss} of VM {} of project {}", vm.meta.name, vm.meta.project));
+        }
+        if self.ceph.as_ref().is_some_and(|ceph| ceph.member(host.uid()).is_some()) {
+            return Some("its part of Ceph".into());
+        }
+        self.last_copies_on(host).into_iter().next()
     }
 
     /// The VMs that were evicted from this host, and get a new boot disk on any other.

@@ -231,7 +231,8 @@ impl Cluster {
         let location = |volume: &Volume| Some((volume.uid(), self.locate(&self.volume_file(volume)?)?));
         let job = self.job_of_volume(VolumeUid(vm.meta.uid)).map(|job| job.meta.uid);
         // Hosts of every release start no VM that has a job. No job has the UID of a VM.
-        let job = job.or_else(|| self.may_have_migrated_since_backup(vm).then_some(vm.meta.uid));
+        let is_held = || vm.hold == Some(berth_model::vm::Hold::Turn) || self.may_have_migrated_since_backup(vm);
+        let job = job.or_else(|| is_held().then_some(vm.meta.uid));
         VmStorage { locations: elsewhere.filter_map(location).collect(), job }
     }
 

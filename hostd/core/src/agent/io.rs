@@ -6,7 +6,7 @@ use berth_model::condition::Condition;
 use berth_model::failover::{KeeperOrder, KeeperStatus};
 use berth_model::host::Inventory;
 use berth_model::image::{ImageOnHost, Sha256Digest};
-use berth_model::session::{ToController, ToHost, Trust};
+use berth_model::session::{Invitation, ToController, ToHost, Trust};
 use berth_model::vm::SeenAddress;
 use berth_model::{BootId, Millis, Name, Uid, VmUid};
 
@@ -101,6 +101,10 @@ pub enum Input {
     DrainAndShutDown(Millis),
     /// The host can use a pool that it could not use before.
     PoolReturned,
+    /// The pools that the host has been unable to use for some seconds. Repeated while there are any.
+    LostPools(Vec<Uid>),
+    /// A controller has called.
+    Invited(Invitation),
     /// The daemon is stopping: no more steps and no session. VMs keep running.
     Drain,
 }

@@ -19,6 +19,9 @@ fn index_by_key(devices: impl Iterator<Item = Device>) -> BTreeMap<DeviceKey, De
     devices.map(|device| (device.key(), device)).collect()
 }
 
+/// The locks of a dead host end without notice, so the delay between starts stays at a few seconds.
+const MAX_FAILURES_BY_LOCKS: u32 = 2;
+
 impl Agent {
     pub(super) fn handle_step_result(&mut self, vm: VmUid, outcome: &StepResult, now: Now, outputs: &mut Vec<Output>) {
         let Some(InFlightStep { step, stamp }) = self.in_flight_steps.remove(&vm) else { return };
@@ -121,7 +124,11 @@ impl Agent {
                 };
                 match step {
                     Step::Prepare(_) | Step::Start(_) if known_to_have_failed => {
-                        let journal = self.ledger.journal(vm).after_failed_start(now);
+                        let mut journal = self.ledger.journal(vm);
+                        if error.is_about_lock() {
+                            journal.failures = journal.failures.min(MAX_FAILURES_BY_LOCKS);
+                        }
+                        let journal = journal.after_failed_start(now);
                         self.ledger.set_journal(vm, journal);
                         self.record_cancelled_start(vm, now);
                     }

@@ -8,7 +8,7 @@ use berth_model::volume::{Disk, VolumeSource};
 use berth_model::{Name, VmUid, VolumeUid};
 
 use super::{HostPlan, VmContext};
-use crate::backend::ObservedDomain;
+use crate::backend::{ObservedDomain, QemuState};
 use crate::device::{Device, ObservedDevice};
 use crate::history::{DiskFault, DiskFaultCause};
 use crate::step::{DiskLocations, Step};
@@ -87,6 +87,13 @@ impl VmContext<'_> {
             }
             Some(Step::ChangeCd { vm, drive, image: image.cloned() })
         })
+    }
+
+    /// Each would keep one of libvirt's few threads from the other VMs.
+    pub(super) fn drop_steps_that_would_hang(&self, plan: &mut HostPlan) {
+        if self.observed_domain.is_some_and(|observed| observed.qemu == QemuState::Hangs) {
+            plan.steps.retain(|step| matches!(step, Step::Shutdown(_) | Step::ForceOff(_)));
+        }
     }
 
     pub(super) fn describe_disk_fault(&self, desired_vm: &DesiredVm, fault: DiskFault) -> Blocker {

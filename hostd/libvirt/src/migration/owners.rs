@@ -7,6 +7,8 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::PathBuf;
 
+use berth_host::backend::BackendError;
+use berth_model::VmUid;
 use roxmltree::Document;
 use virt::domain::Domain;
 
@@ -49,6 +51,22 @@ impl DiskOwners {
                 tracing::warn!(path = %path.display(), %error, "cannot give a disk back to the user of its VM");
             }
         }
+    }
+}
+
+impl crate::LibvirtBackend {
+    /// Forces off a domain whose disks another host may use by now. `kill` ends its process.
+    pub fn force_off_keeping_owners(
+        &self,
+        vm: VmUid,
+        disks: Vec<LiveDisk>,
+        kill: impl FnOnce(),
+    ) -> Result<(), BackendError> {
+        let owners = DiskOwners::present(disks);
+        kill();
+        let result = self.force_off(vm);
+        owners.restore();
+        result
     }
 }
 

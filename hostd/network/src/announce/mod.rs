@@ -1,10 +1,10 @@
 //! Announces outside addresses in the host's local network, and follows the shared addresses of guests.
 //!
-//! The daemon answers for an address itself, and no interface has it. So a host whose daemon is gone falls silent, and
-//! the leader can give the address to another.
+//! No interface has such an address. The daemon answers for it, and the kernel stands by.
 
 mod frames;
 mod speaker;
+mod standby;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -34,6 +34,8 @@ use speaker::Speaker;
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the interfaces of the host are read again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// The kernel forgets its answers when an interface goes down.
+const STANDBY_INTERVAL: Duration = Duration::from_secs(60);
 /// Frames beyond this number wait in the kernel, and are dropped there if they are too many.
 const MAX_WAITING_FRAMES: usize = 64;
 /// A guest that keeps announcing an address causes at most one report in this time.
@@ -67,6 +69,8 @@ pub(crate) struct Announcer {
     states: BTreeMap<Uid, String>,
     /// The NIC that each shared address leads to.
     holders: BTreeMap<IpAddr, MacAddress>,
+    /// What the kernel was last told to answer, and when; none since the start.
+    standby: Option<(BTreeSet<standby::Answer>, Instant)>,
 }
 
 impl Announcer {
@@ -74,7 +78,8 @@ impl Announcer {
     pub(crate) async fn run(host: Name, networks: watch::Receiver<Networks>, findings: watch::Sender<Findings>) {
         let (frame_sender, mut frames) = mpsc::channel(MAX_WAITING_FRAMES);
         let (ports, addresses, states, holders) = Default::default();
-        let mut this = Self { host, networks, findings, ports, frame_sender, addresses, states, holders };
+        let mut this =
+            Self { host, networks, findings, ports, frame_sender, addresses, states, holders, standby: None };
         let [mut ticks, mut refreshes] = [TICK_INTERVAL, REFRESH_INTERVAL].map(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -97,17 +102,25 @@ impl Announcer {
                 if !is_outside(&rules.network.spec, announcement) {
                     self.states.entry(announcement.uid).or_default();
                 } else if !self.states.contains_key(&announcement.uid) {
-                    own.push(announcement);
+                    own.push((announcement, crate::names::bridge_name(rules.network.number)));
                 }
             }
         }
         let (mut previous, mut links) = (std::mem::take(&mut self.addresses), BTreeSet::new());
+        let mut answers = BTreeSet::new();
         if !own.is_empty() {
             let read = || Netlink::open().and_then(|mut netlink| Ok((netlink.links()?, netlink.addresses()?)));
             let devices = spawn_blocking(read).await.map_err(io::Error::other).flatten();
-            for announcement in own {
+            for (announcement, bridge) in own {
                 let devices = devices.as_ref().map_err(|error| format!("cannot read the interfaces: {error}"));
                 let link = devices.and_then(|(links, addresses)| find_interface(announcement, links, addresses));
+                if let Ok(link) = &link {
+                    answers.insert(standby::Answer {
+                        address: announcement.address,
+                        interface: link.name.clone(),
+                        bridge,
+                    });
+                }
                 match link.and_then(|link| self.begin(announcement, link, previous.remove(&announcement.uid))) {
                     Ok(address) => drop(self.addresses.insert(announcement.uid, address)),
                     Err(problem) => drop(self.states.insert(announcement.uid, problem)),
@@ -118,6 +131,17 @@ impl Announcer {
         links.extend(self.addresses.values().map(|address| address.link));
         self.ports.retain(|link, _| links.contains(link));
         self.tick();
+        self.update_standby(answers).await;
+    }
+
+    async fn update_standby(&mut self, answers: BTreeSet<standby::Answer>) {
+        let is_current = |(known, at): &(BTreeSet<_>, Instant)| *known == answers && at.elapsed() < STANDBY_INTERVAL;
+        if !self.standby.as_ref().is_some_and(is_current) {
+            self.standby = Some((answers.clone(), Instant::now()));
+            if let Ok(Err(error)) = spawn_blocking(move || standby::program(&answers)).await {
+                tracing::warn!("outside addresses may not answer while this daemon is away: {error}");
+            }
+        }
     }
 
     fn begin(

@@ -16,7 +16,7 @@ const QUICK_ANNOUNCEMENTS: u32 = 3;
 const QUICK_INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_secs(5);
 /// If the newer host is not heard for so long, it may be gone too, and an old announcer is better than none.
-const SILENCE: Duration = Duration::from_secs(30);
+pub(super) const SILENCE: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Speaker {

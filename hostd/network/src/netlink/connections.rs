@@ -87,6 +87,17 @@ pub(crate) fn end_connections(must_end: impl Fn(Connection) -> bool) -> io::Resu
     deletions.iter().try_for_each(|deletion| socket.send(deletion, 0).map(drop))
 }
 
+/// Ends the connections that have the same replies as these flows.
+pub(crate) fn end_inner_halves(flows: &[Flow]) -> io::Result<()> {
+    let socket = open_socket()?;
+    for Flow { is_tcp, reply, .. } in flows {
+        let tuple = [tuple_attribute(CTA_TUPLE_REPLY, *reply, *is_tcp)];
+        socket.send(&request(IPCTNL_MSG_CT_DELETE, NLM_F_ACK, family_of(reply.source.ip()), &tuple), 0)?;
+        socket.recv_from_full()?;
+    }
+    Ok(())
+}
+
 pub(crate) fn list_flows(mut visit: impl FnMut(Flow)) -> io::Result<()> {
     dump(&open_socket()?, |attributes| {
         if let Some(flow) = parse_flow(attributes) {

@@ -25,7 +25,7 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
 
-pub(crate) use connections::{Connection, Flow, Tuple, add_flows, end_connections, list_flows};
+pub(crate) use connections::{Connection, Flow, Tuple, add_flows, end_connections, end_inner_halves, list_flows};
 pub(crate) use routes::Route;
 
 /// The type of a network device, as far as it matters here.

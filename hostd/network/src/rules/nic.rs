@@ -132,6 +132,8 @@ fn overlay_rules(
 fn provider_rules(NicAddress { mac, v4, .. }: NicAddress, addressing: Addressing) -> Vec<String> {
     let mut rules = vec![
         format!("ether saddr != {mac} counter drop"),
+        // RARP, by which QEMU tells the switches that a guest has migrated here.
+        "ether type 0x8035 limit rate 10/second burst 10 packets accept".to_owned(),
         "ether type != { ip, ip6, arp } counter drop".to_owned(),
         format!("arp saddr ether != {mac} counter drop"),
         format!("udp dport {} counter drop", list(TUNNEL_PORTS)),

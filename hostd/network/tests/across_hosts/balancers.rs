@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use berth_hostnet::handover;
 use berth_hostnet::namespaces::{Guest, Lan, Namespace, TestHost, lan_addresses};
 use berth_model::network::{
     AnnouncedTarget, Announcement, BalancedPort, Balancer, GroupId, HealthCheck, HostNetwork, Protocol,
@@ -157,6 +158,64 @@ fn old_announcer_falls_silent_when_it_is_back() {
 
     program(&mut hosts, &directory);
     assert!(!hosts[0].namespace.command("ip link").contains("berth1"), "nothing of the network is left there");
+}
+
+#[test]
+fn kernel_answers_without_daemon_until_the_address_moves() {
+    let (lan, network) = (Lan::default(), network(1));
+    let mut hosts = hosts::<2>(&lan);
+    let (web, client) = (hosts[1].add_guest(&network, 2), lan.add_machine(99));
+    let mut directory = connect_hosts(&mut hosts, &network);
+    add_to_group(&mut directory, WEB, &[&web]);
+    serve_echo(&web.namespace, 7);
+    let target = |family| AnnouncedTarget::Balancer(Balancer { health_check: None, ..balancer(&network, family) });
+    directory.rules.announcements = announcements(&hosts[0], 1, target);
+    program(&mut hosts, &directory);
+    let answers_of = |host: &TestHost| host.namespace.command("ip neighbour show proxy").lines().count();
+    wait_until("the kernel stands by", || answers_of(&hosts[0]) == 2);
+    hosts[0].stop_daemon();
+    client.ip("neigh flush dev eth0");
+    lan_addresses(80).map(|address| connect(&client, (address, 7))).iter_mut().for_each(assert_echoes);
+
+    directory.rules.announcements = announcements(&hosts[1], 2, target);
+    program(&mut hosts[1..], &directory);
+    for family in ["arp", "ip6"] {
+        let command = format!("nft list table {family} berth-standby");
+        wait_until("the old kernel is silent", || hosts[0].namespace.command(&command).contains("expires"));
+    }
+    hosts[0].restart();
+    program(&mut hosts, &directory);
+    wait_until("the next daemon has cleaned up", || answers_of(&hosts[0]) == 0);
+}
+
+#[test]
+fn connections_follow_their_load_balancer() {
+    let (lan, network) = (Lan::default(), network(1));
+    let mut hosts = hosts::<3>(&lan);
+    let (endpoints, client) =
+        ([1, 2].map(|host| hosts[usize::from(host)].add_guest(&network, host + 1)), lan.add_machine(99));
+    let mut directory = connect_hosts(&mut hosts, &network);
+    add_to_group(&mut directory, WEB, &endpoints.each_ref());
+    for endpoint in &endpoints {
+        serve_echo(&endpoint.namespace, 7);
+    }
+    let target = |family| AnnouncedTarget::Balancer(Balancer { health_check: None, ..balancer(&network, family) });
+    directory.rules.announcements = announcements(&hosts[0], 1, target);
+    program(&mut hosts, &directory);
+    wait_until_announced(&hosts[0], false);
+    let mut streams: Vec<_> =
+        lan_addresses(80).repeat(4).into_iter().map(|address| connect(&client, (address, 7))).collect();
+
+    for (address, subnet) in lan_addresses(80).into_iter().zip([network.spec.v4.into(), network.spec.v6.into()]) {
+        let connections = hosts[0].namespace.run(|| handover::export(address).unwrap());
+        hosts[1].namespace.run(|| handover::import(address, subnet, connections).unwrap());
+    }
+    directory.rules.announcements = announcements(&hosts[1], 2, target);
+    program(&mut hosts, &directory);
+    wait_until_announced(&hosts[1], false);
+    lan.0.ip("link set p1 nomaster");
+    // In the other order, because taking turns anew would find the same endpoints.
+    streams.iter_mut().rev().for_each(assert_echoes);
 }
 
 #[test]

@@ -98,6 +98,28 @@ fn only_guests_without_addressing_may_serve_dhcp() {
 }
 
 #[test]
+fn switch_learns_of_a_guest_by_its_rarp() {
+    let (lan, network) = (Lan::default(), provider_network(1, "eth1", None, Addressing::Dhcp));
+    let mut hosts = hosts::<1>(&lan);
+    let ((outside, _router), guest) = (second_lan(&hosts), hosts[0].add_guest(&network, 2));
+    let mac = guest.nic.address.mac;
+    let counting = format!(
+        "add chain bridge t c {{ type filter hook prerouting priority 0; ether saddr {mac} ether type 0x8035 counter; }}"
+    );
+    outside.0.command(&format!("nft add table bridge t; {counting}"));
+    guest.namespace.run(|| {
+        let link = nix::net::if_::if_nametoindex("eth0").unwrap();
+        let socket = berth_hostsys::tap::frame_socket(
+            link,
+            &[berth_hostsys::tap::BpfInstruction { code: 6, skip_if_true: 0, skip_if_false: 0, operand: 0 }],
+        )
+        .unwrap();
+        nix::unistd::write(socket, &[&[0xff; 6][..], &mac.0, &[0x80, 0x35], &[0; 46]].concat()).unwrap();
+    });
+    crate::wait_until("the frame has arrived", || outside.0.command("nft list table bridge t").contains("packets 1 "));
+}
+
+#[test]
 fn unusable_interface_affects_only_its_network() {
     let lan = Lan::default();
     let [mut host] = hosts(&lan);

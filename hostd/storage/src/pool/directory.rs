@@ -116,7 +116,15 @@ impl DirectoryPool {
             };
             original.set_len(HOLE_BYTES)?;
             let thin = original.metadata()?.blocks() * 512 < HOLE_BYTES;
-            Ok(PoolCapabilities { file_system: file_system.into(), reflink, thin, direct_io, health: String::new() })
+            let locks = nfs::lock_release(&self.directory().path().canonicalize().unwrap_or_default());
+            Ok(PoolCapabilities {
+                file_system: file_system.into(),
+                reflink,
+                thin,
+                direct_io,
+                health: String::new(),
+                locks,
+            })
         };
         probe().map_err(StorageError::io("writing to", dir.path()))
     }

@@ -6,7 +6,7 @@ mod block;
 mod directory;
 mod image_files;
 mod lvm;
-mod nfs;
+pub mod nfs;
 pub mod rbd;
 
 use std::collections::BTreeSet;

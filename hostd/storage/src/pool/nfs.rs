@@ -1,12 +1,14 @@
-//! Finds NFS exports on which VMs could not open their disks.
+//! Finds NFS exports on which VMs could not open their disks, and tells what becomes of their locks.
 //!
 //! libvirt gives a disk to the user of its VM when the VM starts. A server that takes root for an anonymous user refuses
 //! that, libvirt ignores the refusal, and QEMU then fails without a word about the cause.
 
 use std::io;
 use std::os::unix::fs::fchown;
+use std::path::Path;
 use std::thread;
 
+use berth_model::storage::LockRelease;
 use nix::fcntl::OFlag;
 use nix::unistd::{Uid, setfsuid};
 
@@ -43,4 +45,41 @@ pub(super) fn squashed_root_error(dir: &Directory) -> StorageError {
         "the NFS server of {} does not give this host the rights of root; export it with no_root_squash",
         dir.path().display()
     ))
+}
+
+/// What the server of a path without symbolic links does with this host's locks. It does not touch the path, which may hang.
+pub fn lock_release(path: &Path) -> LockRelease {
+    lock_release_by(&String::from_utf8_lossy(&std::fs::read("/proc/self/mounts").unwrap_or_default()), path)
+}
+
+fn lock_release_by(mounts: &str, path: &Path) -> LockRelease {
+    let mounts = mounts.lines().filter_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
+        [_, point, kind, options, ..] => Some((point.replace("\\040", " "), kind, options)),
+        _ => None,
+    });
+    let nearest = mounts.filter(|(point, ..)| path.starts_with(point)).max_by_key(|(point, ..)| point.len());
+    let is_local = |option| matches!(option, "nolock" | "local_lock=all" | "local_lock=posix");
+    match nearest.filter(|(_, _, options)| !options.split(',').any(is_local)) {
+        Some((_, "nfs4", _)) => LockRelease::AfterLease,
+        Some((_, "nfs", _)) => LockRelease::WhenHostReturns,
+        Some(_) | None => LockRelease::AtOnce,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nearest_mount_decides_about_locks() {
+        let mounts = "/dev/sda / ext4 rw 0 0\n\
+                      systemd-1 /mnt/new autofs rw 0 0\n\
+                      nas:/a /mnt/new nfs4 rw,vers=4.2,local_lock=none 0 0\n\
+                      nas:/b /mnt/old\\040one nfs rw,vers=3,local_lock=none 0 0\n\
+                      nas:/c /mnt/new/free nfs rw,vers=3,nolock,local_lock=all 0 0\n";
+        let release = |path| lock_release_by(mounts, Path::new(path));
+        assert_eq!(release("/mnt/new/pool"), LockRelease::AfterLease);
+        assert_eq!(release("/mnt/old one"), LockRelease::WhenHostReturns);
+        assert_eq!([release("/mnt/new/free/pool"), release("/mnt/newer")], [LockRelease::AtOnce; 2]);
+    }
 }

@@ -211,6 +211,23 @@ async fn call_to_a_silent_bmc_ends_in_time() {
     let _connection = listener.accept().await.unwrap();
     tokio::time::pause();
     let started = tokio::time::Instant::now();
-    assert_eq!(call.await.unwrap(), Err(Error::Silent));
-    assert!(started.elapsed().as_secs() < 10);
+    assert!(matches!(call.await.unwrap(), Err(Error::Silent | Error::Unreachable(_))));
+    assert!(started.elapsed() <= crate::TIME_LIMIT);
+}
+
+#[tokio::test]
+async fn check_fails_for_what_could_not_switch() {
+    let graceful = Mock::of(system("On", Some(&["GracefulShutdown"])));
+    assert_eq!(crate::check(&graceful.bmc, SECRET).await, Err(Error::Unsupported("ForceOff")));
+    for (role, expected) in [("Operator", None), ("ReadOnly", Some(Error::ReadOnly))] {
+        let mock = Mock::start(move |request, stream| match request.target.as_str() {
+            super::ACCOUNTS_PATH => {
+                respond(stream, 200, &[], br#"{"Members":[{"@odata.id":"/hidden"},{"@odata.id":"/own"}]}"#);
+            }
+            "/own" => respond(stream, 200, &[], json!({"UserName": "root", "RoleId": role}).to_string().as_bytes()),
+            _ => serve(&system("On", None), request, stream),
+        });
+        assert_eq!(crate::check(&mock.bmc, SECRET).await.err(), expected);
+        assert!(mock.reset_types().is_empty());
+    }
 }

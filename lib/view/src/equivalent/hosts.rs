@@ -91,7 +91,15 @@ pub(super) fn failover_settings(request: &mut v1::UpdateFailoverSettingsRequest)
     // `settings` refuses a mode while failover is off.
     let verb = if mode.is_some() { "ha enable" } else { "ha settings" };
     let command = Command::new(verb).each("mode", mode).each("lease-time", request.lease_ms.take().map(span));
-    Some(command.each("max-fenced", max_fenced).each("reserve", reserve))
+    let span_or =
+        |word: &str, millis: Option<u64>| millis.map(|millis| if millis == 0 { word.into() } else { span(millis) });
+    let command = command
+        .each("max-fenced", max_fenced)
+        .each("reserve", reserve)
+        .each("bmc-wait", span_or("auto", request.bmc_wait_ms.take()))
+        .each("boot-time", span_or("0s", request.boot_time_ms.take()))
+        .each("after-fence", request.powers_on.take().map(|powers_on| if powers_on { "power-on" } else { "stay-off" }));
+    Some(command.each("pool-wait", span_or("forever", request.pool_wait_ms.take())))
 }
 
 pub(super) fn suspend_failover(request: &mut v1::SuspendFailoverRequest) -> Option<Command> {

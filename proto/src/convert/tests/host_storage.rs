@@ -149,6 +149,7 @@ fn pool_probes_and_states_round_trip() {
     let ready = PoolOnHost::Ready {
         space: StoragePool { capacity: Bytes(2), free: Bytes(1) },
         capabilities: PoolCapabilities {
+            locks: berth_model::storage::LockRelease::AfterLease,
             file_system: "xfs".into(),
             reflink: true,
             thin: false,

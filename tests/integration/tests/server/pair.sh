@@ -9,7 +9,7 @@ ip link set "$link" up
 mkdir -p /mnt/nfs
 if [ "$number" = 1 ]; then
     mkdir -p /srv/export/pool
-    printf '[nfsd]\ngrace-time=10\nvers3=n\n' > /etc/nfs.conf
+    printf '[nfsd]\ngrace-time=10\n' > /etc/nfs.conf
     systemctl start nfs-server
     exportfs -o rw,no_root_squash,fsid=0 10.0.0.0/24:/srv/export
 fi

@@ -2,7 +2,7 @@
 //! for a whole lease, so most come in incidents.
 
 use berth_model::Millis;
-use berth_model::failover::{FailoverMode, FailoverSettings, FailoverTimes, FenceProof, Protection};
+use berth_model::failover::{FailoverMode, FailoverSettings, FailoverTimes, FenceProof, OutageSettings, Protection};
 use berth_rng::Rng;
 
 use super::{Fault, FaultKind, Plan};
@@ -38,6 +38,10 @@ pub(crate) struct Setup {
     /// The host whose loss is all that happens, and its time. Its VMs must have new hosts within the worst case.
     pub(crate) single_loss: Option<(usize, u64)>,
     pub(crate) equipment: super::site::Equipment,
+    /// Whether the number of each VM is its rank in a start order, with a delay of three seconds.
+    pub(crate) has_start_order: bool,
+    /// When the operator shuts the cluster down.
+    pub(crate) shutdown_at: Option<u64>,
 }
 
 /// What keeps a host from the leader, with its relative frequency.
@@ -65,7 +69,8 @@ pub(super) fn plan(seed: u64) -> Plan {
     let mut rng = Rng::new(seed);
     let hosts = 3 + usize::from(rng.chance(25));
     let mut setup = draw_setup(&mut rng, hosts);
-    let worst_case = FailoverTimes { lease: setup.settings.lease }.worst_case_total(FenceProof::Lease).0;
+    let worst_case =
+        FailoverTimes { lease: setup.settings.lease }.worst_case_total(FenceProof::Lease, setup.settings.bmc_wait()).0;
     let (host, at) = (rng.index(hosts), SETUP_END + rng.within(0..3000));
     let (mut faults, mut request_times) = (Vec::new(), Vec::new());
     let mut end = at + worst_case + 100;
@@ -76,6 +81,7 @@ pub(super) fn plan(seed: u64) -> Plan {
         faults.extend(rng.pick(&kinds).iter().map(|kind| Fault::on_host(*kind, host, at, end - at)));
     } else {
         end += rng.within(0..8000);
+        setup.shutdown_at = rng.chance(4).then(|| rng.within(SETUP_END..end));
         add_incident(&mut rng, &mut faults, host, at, end);
         if rng.chance(25) {
             let (other, later) = (rng.index(hosts), at + rng.within(0..10_000));
@@ -100,6 +106,12 @@ fn draw_setup(rng: &mut Rng, hosts: usize) -> Setup {
         mode: if rng.chance(85) { FailoverMode::Lease } else { FailoverMode::Bmc },
         lease: Millis::seconds(rng.pick_weighted(&[(12, 92), (15, 5), (30, 3)])),
         max_fenced: rng.chance(50).then_some(3),
+        outages: OutageSettings {
+            bmc_wait: rng.chance(30).then(|| Millis::seconds(rng.within(5..12))),
+            boot_time: rng.chance(50).then(|| Millis::seconds(rng.within(0..20))),
+            powers_on: rng.chance(30),
+            pool_wait: rng.chance(50).then(|| Millis::seconds(10)),
+        },
         ..FailoverSettings::default()
     };
     let [first, second] = SHARED_POOLS;
@@ -119,6 +131,8 @@ fn draw_setup(rng: &mut Rng, hosts: usize) -> Setup {
         bmcs: (0..hosts).map(|_| has_bmcs.then(|| *rng.pick(&bmcs))).collect(),
         has_aimed_faults: true,
         single_loss: None,
+        has_start_order: rng.chance(15),
+        shutdown_at: None,
     }
 }
 
@@ -128,7 +142,7 @@ fn add_incident(rng: &mut Rng, faults: &mut Vec<Fault>, host: usize, at: u64, en
         0..12 => vec![FaultKind::PowerCut],
         12..22 => vec![FaultKind::HostFrozen],
         22..27 => vec![of_leader],
-        27..30 => vec![of_count],
+        27..36 => vec![of_count],
         _ => vec![of_leader, of_count],
     };
     for kind in kinds {

@@ -50,7 +50,16 @@ pub(super) fn plan(seed: u64) -> Plan {
     let has_balancer = rng.chance(30);
     let equipment =
         Equipment { has_ceph: rng.chance(30), has_balancer, has_guest_cluster: has_balancer && rng.chance(50) };
-    let setup = Setup { settings, vms, bmcs: vec![None; HOSTS], has_aimed_faults: false, single_loss: None, equipment };
+    let setup = Setup {
+        settings,
+        vms,
+        bmcs: vec![None; HOSTS],
+        has_aimed_faults: false,
+        single_loss: None,
+        has_start_order: false,
+        shutdown_at: None,
+        equipment,
+    };
     let end = rng.within(120_000..200_000);
     let mut faults = Vec::new();
     for _ in 0..rng.within(3..12) {

@@ -6,6 +6,7 @@ mod checks;
 mod faults;
 mod keeper;
 mod operator;
+mod outages;
 mod slots;
 
 use std::collections::BTreeSet;
@@ -26,6 +27,10 @@ pub(crate) enum FailoverEvent {
     /// The operator creates what the cluster still lacks.
     SetUp,
     SubmitOperation,
+    /// The operator shuts the guests down, and starts them after the faults unless a boot has done that.
+    Shutdown {
+        has_begun: bool,
+    },
     KeeperWakes(usize),
     /// A keeper that had checked its lease before a stall feeds the watchdog, if this is still its start.
     LateFeed {
@@ -74,6 +79,10 @@ pub(super) struct HostTrouble {
     frozen_until: u64,
     /// Whether anything has ever kept its keeper from counting.
     has_missed_counts: bool,
+    /// When its last count began that has worked, and the longest time from such a beginning to the end of the next.
+    counted_at: u64,
+    longest_gap: u64,
+    first_pool_fault_at: Option<u64>,
 }
 
 impl World {
@@ -89,6 +98,7 @@ impl World {
         match event {
             FailoverEvent::SetUp => self.set_up_failover(),
             FailoverEvent::SubmitOperation => self.submit_failover_operation(),
+            FailoverEvent::Shutdown { has_begun } => self.follow_shutdown(has_begun),
             FailoverEvent::KeeperWakes(host) => self.run_keeper(host),
             FailoverEvent::LateFeed { host, start } => self.feed_late(host, start),
             FailoverEvent::WatchdogDue(host) => self.check_watchdog(host),

@@ -58,6 +58,8 @@ const MODES = [
   },
 ];
 
+const millis = (seconds: string): bigint => (read.optional(read.bigCount, seconds) ?? 0n) * 1000n;
+
 function Configure({ settings, onClose }: Closable & { settings: FailoverSettings }) {
   const answer = useRead(FailoverService.method.getFailoverSettings, {}).data;
   const { values, bind } = useFields({
@@ -65,6 +67,10 @@ function Configure({ settings, onClose }: Closable & { settings: FailoverSetting
     lease: String(settings.leaseMs / 1000n),
     maxFenced: settings.maxFenced ? String(settings.maxFenced) : "",
     reserve: settings.reserve?.rack ? -1 : (settings.reserve?.hosts ?? 0),
+    bmcWait: settings.isBmcWaitSet ? String(settings.bmcWaitMs / 1000n) : "",
+    bootTime: String(settings.bootTimeMs / 1000n),
+    poolWait: settings.poolWaitMs ? String(settings.poolWaitMs / 1000n) : "",
+    afterFence: settings.powersOn ? "on" : "off",
   });
   const lacking =
     values.mode === FailoverMode.LEASE
@@ -84,6 +90,10 @@ function Configure({ settings, onClose }: Closable & { settings: FailoverSetting
         leaseMs: read.changed(settings.leaseMs, read.bigCount(values.lease) * 1000n),
         maxFenced: read.changed(settings.maxFenced, read.optional(read.count, values.maxFenced) ?? 0),
         reserve: { rack: values.reserve < 0, hosts: Math.max(values.reserve, 0) },
+        bmcWaitMs: read.changed(settings.isBmcWaitSet ? settings.bmcWaitMs : 0n, millis(values.bmcWait)),
+        bootTimeMs: read.changed(settings.bootTimeMs, millis(values.bootTime)),
+        poolWaitMs: read.changed(settings.poolWaitMs, millis(values.poolWait)),
+        powersOn: read.changed(settings.powersOn, values.afterFence === "on"),
       })}
       onClose={onClose}
     >
@@ -97,6 +107,21 @@ function Configure({ settings, onClose }: Closable & { settings: FailoverSetting
       <FieldRow>
         <CountField label="Lease in seconds" required hint="12 to 600." {...bind("lease")} />
         <CountField label="Hosts fenced in five minutes" placeholder="At most half" {...bind("maxFenced")} />
+      </FieldRow>
+      <FieldRow>
+        <CountField label="Seconds before a BMC is used" placeholder="By the lease" {...bind("bmcWait")} />
+        <CountField label="Seconds for a boot" required {...bind("bootTime")} />
+      </FieldRow>
+      <FieldRow>
+        <CountField label="Seconds without a pool" placeholder="Until it returns" {...bind("poolWait")} />
+        <SelectField
+          label="A machine that was switched off"
+          options={[
+            { value: "off", label: "Stays off" },
+            { value: "on", label: "Is switched on again" },
+          ]}
+          {...bind("afterFence")}
+        />
       </FieldRow>
       <SelectField
         label="Capacity kept free"
@@ -145,6 +170,9 @@ function stepOf({ failover, obstacle, protectedVms }: FailoverHost): [done: numb
     if (failover?.delay === FenceDelay.STILL_COUNTING)
       return [0, "It still writes to a pool, so it lives and keeps its VMs."];
     if (failover?.delay === FenceDelay.NO_WITNESS) return [0, "No other host can read its counter in a pool."];
+    if (failover?.delay === FenceDelay.MAY_BE_BOOTING) return [0, "It may be booting, so it keeps its power."];
+    if (failover?.delay === FenceDelay.NO_PLACE) return [0, "Its VMs have no other place, so it keeps its power."];
+    if (failover?.turnedAway) return [0, sentence(failover.turnedAway)];
     return [0, sentence(obstacle) || "Waiting to see whether it returns."];
   }
   if (failover.fence.proof === FenceProof.UNSPECIFIED)

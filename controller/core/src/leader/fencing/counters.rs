@@ -38,6 +38,11 @@ impl Counters {
         sighting.is_final = call.revokes;
     }
 
+    /// No count that this leader knows of is later.
+    pub(super) fn last_count(&self) -> Option<Millis> {
+        self.sightings.values().map(|seen| seen.first_seen_at).max()
+    }
+
     pub(super) fn has_stood_still(&self, slot: &Slot, duration: Millis) -> bool {
         self.sightings.get(slot).is_some_and(|seen| seen.unchanged_until.0 >= seen.first_seen_at.0 + duration.0)
     }

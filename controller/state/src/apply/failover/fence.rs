@@ -42,7 +42,7 @@ pub(super) fn complete(
     proof: FenceProof,
 ) -> Result<Outcome, Rejection> {
     let host = find_host(cluster, uid, Precondition::default())?;
-    let fence = host.failover.fence.filter(|fence| fence.id == id && fence.proof.is_none());
+    let fence = cluster.open_fence(&host).filter(|fence| fence.id == id && fence.proof != Some(proof));
     let fence = fence.ok_or(Rejection::PlanOutdated)?;
     let recoverable = cluster.protected_vms_on(uid).filter(|vm| cluster.recovery_obstacle(vm, &host, proof).is_none());
     let vms: BTreeSet<VmUid> = recoverable.map(|vm| vm.uid()).collect();

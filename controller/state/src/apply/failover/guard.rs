@@ -72,7 +72,7 @@ pub(in crate::apply) fn merge_report(host: &mut Host, report: &Report) {
         guard.retired_slots.clear();
         guard.longest_lease = guard.lease;
     }
-    failover.delay = None;
+    (failover.delay, failover.turned_away) = (None, None);
     // Once its VMs may run elsewhere, a host must first show that it has none of them (invariant: A fenced host proves
     // that it runs nothing old).
     let has_old_vms = host.evictions.iter().any(|eviction| !eviction.is_for_volume());

@@ -2,13 +2,16 @@
 
 mod fence;
 mod guard;
+mod hold;
 mod settings;
+mod shutdown;
 
 use berth_model::HostUid;
 use berth_model::failover::{BmcCheck, HostFailover};
 use berth_model::host::Liveness;
 
 pub(super) use guard::merge_report;
+pub(super) use hold::hold_after_boot;
 pub(super) use settings::check_no_slots;
 
 use super::host_admin::find_host;
@@ -22,6 +25,9 @@ pub(super) fn execute(
 ) -> Result<Outcome, Rejection> {
     match command {
         FailoverCommand::Configure { settings, expect } => settings::configure(cluster, changes, *settings, *expect),
+        FailoverCommand::Suspend { .. } if cluster.shutdown().is_some() => {
+            Err(refused("the cluster shuts down, which suspends failover"))
+        }
         FailoverCommand::Suspend { duration } => settings::suspend(cluster, changes, *duration),
         FailoverCommand::EndSuspension { until } if cluster.failover_suspended_until() == Some(*until) => {
             settings::suspend(cluster, changes, None)
@@ -61,6 +67,23 @@ pub(super) fn execute(
                 failover.other_machine.clone_from(machine);
             })
         }
+        FailoverCommand::NoteAwaitsPower { host, awaits_power } => {
+            change_host(cluster, changes, *host, Precondition::default(), |failover, _| {
+                failover.awaits_power = *awaits_power;
+            })
+        }
+        FailoverCommand::NoteTurnedAway { host, reason } => {
+            change_host(cluster, changes, *host, Precondition::default(), |failover, liveness| {
+                failover.turned_away = reason.clone().filter(|_| liveness != Liveness::Alive);
+            })
+        }
+        FailoverCommand::SetHold { vm, from, to } => hold::set(cluster, changes, *vm, *from, *to),
+        FailoverCommand::ReleaseVm { vm } => hold::release(cluster, changes, *vm),
+        FailoverCommand::BeginShutdown { within, is_for_guests_only } => {
+            shutdown::begin(cluster, changes, *within, *is_for_guests_only)
+        }
+        FailoverCommand::NotePowerOff => shutdown::note_power_off(cluster, changes),
+        FailoverCommand::EndShutdown { since } => shutdown::end(cluster, changes, *since),
         FailoverCommand::Fence { host } => fence::begin(cluster, changes, *host),
         FailoverCommand::CompleteFence { host, fence, proof } => {
             fence::complete(cluster, changes, *host, *fence, *proof)

@@ -1,6 +1,6 @@
 //! Commands of operators about the settings of failover.
 
-use berth_model::failover::{FailoverMode, FailoverSettings, Protection, Slot};
+use berth_model::failover::{FailoverMode, FailoverSettings, OutageSettings, Protection, Slot};
 use berth_model::mobility::ClusterMobility;
 use berth_model::project::Project;
 use berth_model::storage::{Pool, PoolKind};
@@ -18,9 +18,18 @@ pub(super) fn configure(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     let next = next_cluster_mobility(cluster, expect)?;
-    if !FailoverSettings::LEASES.contains(&failover.lease) {
-        let (min, max) = (FailoverSettings::LEASES.start().0 / 1000, FailoverSettings::LEASES.end().0 / 1000);
-        return Err(refused(format!("the lease must be from {min} s to {max} s")));
+    let OutageSettings { bmc_wait, boot_time, powers_on: _, pool_wait } = failover.outages;
+    let times = [
+        ("lease", Some(failover.lease), FailoverSettings::LEASES),
+        ("wait before a BMC is used", bmc_wait, OutageSettings::BMC_WAITS),
+        ("boot time", boot_time, OutageSettings::BOOT_TIMES),
+        ("wait for a lost pool", pool_wait, OutageSettings::POOL_WAITS),
+    ];
+    for (name, time, allowed) in times {
+        if time.is_some_and(|time| !allowed.contains(&time)) {
+            let (min, max) = (allowed.start().0 / 1000, allowed.end().0 / 1000);
+            return Err(refused(format!("the {name} must be from {min} s to {max} s")));
+        }
     }
     if failover != next.failover {
         let suspended_until = next.suspended_until.filter(|_| failover.mode != FailoverMode::Off);

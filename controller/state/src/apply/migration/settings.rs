@@ -95,7 +95,14 @@ pub(in crate::apply) fn next_cluster_mobility(
     check_revision("settings object", &meta.name, meta.revision, expect)?;
     let (failover, suspended_until) = (cluster.failover_settings(), cluster.failover_suspended_until());
     let suspended_at = cluster.mobility.settings.as_ref().and_then(|before| before.suspended_at);
-    Ok(ClusterMobility { meta, spec: cluster.mobility_spec(), failover, suspended_until, suspended_at })
+    Ok(ClusterMobility {
+        meta,
+        spec: cluster.mobility_spec(),
+        failover,
+        suspended_until,
+        suspended_at,
+        shutdown: cluster.shutdown(),
+    })
 }
 
 /// The machine takes effect at the next start of the VM.

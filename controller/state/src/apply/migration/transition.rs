@@ -162,7 +162,7 @@ fn evict(
     // Only a host that was declared dead may have a guest that still writes.
     let may_write = migration.is_source_outdated;
     let volumes = migrating_vm(cluster, migration.vm).all_volumes().filter(|_| may_write).collect();
-    host.evictions.push(Eviction { vm: migration.vm, stamp, resources, volumes, with_disk });
+    host.evictions.push(Eviction { vm: migration.vm, stamp, resources, volumes, with_disk, has_ended: false });
     host.evictions.sort_by_key(|eviction| eviction.vm);
     cluster.put_host(changes, host);
 }

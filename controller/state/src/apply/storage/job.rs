@@ -242,7 +242,14 @@ pub(super) fn end_placement(cluster: &mut Cluster, changes: &mut Vec<Change>, vm
         let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
         let (stamp, volumes) = (Stamp { incarnation, epoch: assignment.epoch }, vm.all_volumes().collect());
         // The eviction makes the old host remove the domain, and keeps its resources occupied until it has.
-        host.evictions.push(Eviction { vm: vm.uid(), stamp, resources: assignment.resources, volumes, with_disk });
+        host.evictions.push(Eviction {
+            vm: vm.uid(),
+            stamp,
+            resources: assignment.resources,
+            volumes,
+            with_disk,
+            has_ended: false,
+        });
         host.evictions.sort_by_key(|eviction| eviction.vm);
         cluster.put_host(changes, host);
     }
@@ -334,7 +341,9 @@ pub(in crate::apply) fn abandon_host(
             let job = Job { host: executing_host, vm_host, is_cancelled: true, ..job };
             cluster.set_job(changes, job.meta.uid, Some(job));
         } else {
-            fail(cluster, changes, job, format!("host {} was declared dead", host.meta.name));
+            let is_given_up = job.vm.and_then(|vm| cluster.vms.get(&vm)).is_some_and(|vm| vm.is_given_up());
+            let cause = if is_given_up { "has lost a pool of the VM" } else { "was declared dead" };
+            fail(cluster, changes, job, format!("host {} {cause}", host.meta.name));
         }
     }
 }

@@ -75,7 +75,8 @@ stored_struct! {
         overcommit: Option<Overcommit>,
     }
     Eviction = model::host::Eviction {
-        vm: VmUid, stamp: Stamp, resources: Resources, volumes: Vec<VolumeUid>, with_disk: bool,
+        vm: VmUid, stamp: Stamp, resources: Resources, volumes: Vec<VolumeUid>, with_disk: bool;
+        #[tag(1635, since = 4)] has_ended: bool,
     }
     Orphan = model::host::Orphan { vm: VmUid, name: String, running: bool }
     Host = model::host::Host {

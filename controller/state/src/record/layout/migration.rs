@@ -7,7 +7,7 @@ use berth_stored::layout::vm::Resources;
 use berth_stored::{stored_enum, stored_struct};
 
 use super::Tags;
-use super::failover::FailoverSettings;
+use super::failover::{ClusterShutdown, FailoverSettings};
 use super::meta::{Meta, Precondition};
 use super::mobility::MigrationOverrides;
 use super::placement::Selector;
@@ -72,5 +72,6 @@ stored_struct! {
     ClusterMobility = model::mobility::ClusterMobility {
         meta: Meta, spec: ClusterMobilitySpec, failover: FailoverSettings, suspended_until: Option<Timestamp>;
         #[tag(1502, since = 4)] suspended_at: Option<Timestamp>,
+        #[tag(1637, since = 4)] shutdown: Option<ClusterShutdown>,
     }
 }

@@ -16,6 +16,7 @@ use super::meta::{Meta, Precondition};
 use super::vm::VmSpec;
 
 stored_enum! {
+    LockRelease = model::storage::LockRelease { AtOnce, AfterLease, WhenHostReturns }
     PoolKind = model::storage::PoolKind {
         Local,
         Directory { path: String },
@@ -110,6 +111,7 @@ stored_struct! {
     PoolCapabilities = model::storage::PoolCapabilities {
         file_system: String, reflink: bool, thin: bool, direct_io: bool;
         #[tag(1400, since = 3)] health: String,
+        #[tag(1636, since = 4)] locks: LockRelease,
     }
     StorageClassSpec = model::storage::StorageClassSpec {
         pool: Name, is_default: bool, max_size: Option<Bytes>, limits: IoLimits,

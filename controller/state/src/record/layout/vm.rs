@@ -14,6 +14,7 @@ use berth_stored::{stored_enum, stored_struct};
 use ipnet::IpNet;
 
 use super::Tags;
+use super::failover::Hold;
 use super::meta::{Meta, Sealed};
 use super::mobility::VmMobility;
 use super::placement::Rules;
@@ -87,6 +88,7 @@ stored_struct! {
         observed: Option<Observed>;
         #[tag(1010, since = 3)] protected_since: Revision,
         #[tag(1620, since = 4)] evicted_run: Option<StopReason>,
+        #[tag(1634, since = 4)] hold: Option<Hold>,
     }
     // A VM never has a requested address. A command that has one is wrapped in `BodyV2::WithAddresses`.
     #[omit(v4)]

@@ -114,3 +114,17 @@ fn hardware_and_serial_numbers_are_extensions() {
         assert_eq!(decode_batch(&bytes).unwrap(), batch);
     }
 }
+
+#[test]
+fn settings_for_outages_are_an_extension() {
+    use berth_model::failover::{FailoverSettings, OutageSettings};
+
+    let outages = OutageSettings { powers_on: true, ..OutageSettings::default() };
+    let (settings, expect) = (FailoverSettings { outages, ..FailoverSettings::default() }, Precondition::default());
+    let body = Body::from(crate::failover::FailoverCommand::Configure { settings, expect });
+    assert_eq!(body.required_cluster_version(), 4);
+    let batch = Batch { proposed_at: NOW, commands: vec![command(body)] };
+    let bytes = encode_batch(&batch).unwrap();
+    assert!(bytes.ends_with(&[0xde, 0x0c, 0, 4, 0, 0, 1, 0]), "tag 1630, first occurrence, four bytes: {bytes:?}");
+    assert_eq!(decode_batch(&bytes).unwrap(), batch);
+}

@@ -66,8 +66,14 @@ fn methods() -> Vec<String> {
     let files = prost_types::FileDescriptorSet::decode(berth_proto::DESCRIPTORS).unwrap().file;
     let services = files.iter().flat_map(|file| &file.service);
     // These services are served by hosts.
-    let of_hosts =
-        ["HostAccessService", "HostStorageService", "HostSystemService", "HostTransferService", "HostUsageService"];
+    let of_hosts = [
+        "HostAccessService",
+        "HostControlService",
+        "HostStorageService",
+        "HostSystemService",
+        "HostTransferService",
+        "HostUsageService",
+    ];
     let served = services.filter(|service| !of_hosts.contains(&service.name()));
     served.flat_map(|of| of.method.iter().map(|method| format!("{}/{}", of.name(), method.name()))).collect()
 }

@@ -223,6 +223,11 @@ pub(super) fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, St
         row!("FailoverService/RemoveBmc", ClusterAdmins, RemoveBmcRequest { host: new() }),
         row!("FailoverService/GetPower", ClusterReaders, GetPowerRequest { host: new() }),
         row!("FailoverService/SwitchPower", ClusterAdmins, SwitchPowerRequest { host: new() }),
+        row!("FailoverService/RecallHost", ClusterAdmins, RecallHostRequest { host: new() }),
+        row!("FailoverService/BeginShutdown", ClusterAdmins, BeginShutdownRequest { within_ms: u64::MAX }),
+        row!("FailoverService/GetShutdown", ClusterReaders, GetShutdownRequest {}),
+        row!("FailoverService/PowerOffCluster", ClusterAdmins, PowerOffClusterRequest {}),
+        row!("FailoverService/EndShutdown", ClusterAdmins, EndShutdownRequest {}),
         row!("MigrationService/Rebalance", ClusterOperators, RebalanceRequest {}),
         row!("PoolService/CreatePool", ClusterAdmins, CreatePoolRequest { spec: Some(v1::StoragePoolSpec::default()) }),
         row!("PoolService/GetPool", ClusterReaders, GetPoolRequest { name: "local".to_owned() }),
@@ -546,5 +551,6 @@ pub(super) fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, St
         row!("PeerService/InviteAdmin", Programs, InviteAdminRequest {}),
         row!("PeerService/ReadSystem", Programs, ReadSystemRequest {}),
         row!("PeerService/OrderUpdate", Programs, OrderUpdateInput {}),
+        row!("PeerService/PowerOff", Programs, MachinePowerOff {}),
     ]
 }

@@ -1,5 +1,6 @@
 //! Failover with real keepers and QEMU. The protected VM `db` begins on h1, and writes numbered records to a shared volume.
 
+mod outages;
 mod soak;
 mod writers;
 

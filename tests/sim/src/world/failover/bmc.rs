@@ -58,14 +58,23 @@ impl World {
         let silence = || "it does not answer".to_owned();
         self.checker.record_event(format_args!("BMC of machine {machine} gets {call:?} for host {meant_for}"));
         match call {
-            BmcCall::Read(reply) if is_silent => self.reply_after(TIMEOUT, requester, reply, Err(silence())),
+            BmcCall::Read(reply) | BmcCall::Check(reply) if is_silent => {
+                self.reply_after(TIMEOUT, requester, reply, Err(silence()))
+            }
             BmcCall::Switch(_, reply) if is_silent => self.reply_after(TIMEOUT, requester, reply, Err(silence())),
-            BmcCall::Read(reply) => {
+            BmcCall::Read(reply) | BmcCall::Check(reply) => {
                 let seen_machine = if bug == Some(InjectedBug::UuidUnchecked) { meant_for } else { machine };
                 let is_taken_for_off = self.failover.accepted_power_offs.remove(&machine);
                 let is_off = !self.hosts[machine].is_on || is_taken_for_off;
                 let reading = BmcReading { machine_uuids: vec![machine_uuid(seen_machine)], is_off };
                 self.reply_after(pause, requester, reply, Ok(reading));
+            }
+            BmcCall::Switch(PowerAction::On, reply)
+                if machine == meant_for && self.failover_setup().settings.outages.powers_on =>
+            {
+                // It boots when an operator would have switched it on.
+                self.checker.count_event(EventGroup::Failover, "host switched on");
+                self.reply_after(pause, requester, reply, Ok(()));
             }
             BmcCall::Switch(action, reply) => {
                 if machine != meant_for || action != PowerAction::Off {
@@ -79,6 +88,7 @@ impl World {
                     self.checker.count_event(EventGroup::Failover, "power-off ignored");
                 } else if self.hosts[machine].is_on {
                     self.checker.count_event(EventGroup::Failover, "host switched off");
+                    self.check_power_cut(machine);
                     // An operator switches it on again.
                     self.reboot(machine);
                 }

@@ -1,6 +1,7 @@
 //! The invariants of failover. Most are stricter than "one host per VM", because a broken rule rarely meets a second start.
 
-use berth_model::failover::{FailoverTimes, FenceProof, KeeperStatus};
+use berth_control::failover::worst_case;
+use berth_model::failover::{FenceProof, KeeperStatus};
 use berth_model::session::ToHost;
 use berth_model::vm::Vm;
 use berth_model::{HostUid, VmUid};
@@ -79,6 +80,10 @@ impl World {
                 self.check_completed_fence(*host, *proof, changes);
                 self.aim_faults_at_fence(self.host_by_uid[host]);
             }
+            FailoverCommand::SetHold { vm, to: Some(berth_model::vm::Hold::LostPool(_)), .. } => {
+                self.check_giving_up(*vm)
+            }
+            FailoverCommand::ReleaseVm { vm } => self.check_release(*vm),
             FailoverCommand::UpdateGuard { host } if self.now > SETUP_END => {
                 self.aim_faults_at_fence(self.host_by_uid[host]);
             }
@@ -196,12 +201,11 @@ impl World {
     pub(super) fn expect_failover(&mut self, host: usize) {
         let state = self.latest_state().clone();
         let Some(stored) = state.hosts.get(&self.hosts[host].uid) else { return };
-        let times = FailoverTimes { lease: state.failover_settings().lease };
         let of_bmc = self.time_to_switch_off(host).filter(|_| stored.failover.has_verified_bmc());
         for vm in state.protected_vms_on(stored.uid()) {
             let worst_case = |proof, extra: Option<u64>| {
                 let extra = extra.filter(|_| state.recovery_obstacle(vm, stored, proof).is_none())?;
-                Some(times.worst_case_total(proof).0 + extra)
+                Some(worst_case::total(&worst_case::terms(&state, vm, proof)).0 + extra)
             };
             let worst_cases = [worst_case(FenceProof::Lease, Some(0)), worst_case(FenceProof::Bmc, of_bmc)];
             if let Some(worst_case) = worst_cases.into_iter().flatten().min() {
@@ -226,6 +230,9 @@ impl World {
     pub(in crate::world) fn find_unsettled_keeper(&self) -> Option<String> {
         self.settings.failover.as_ref()?;
         let state = self.latest_state();
+        if state.shutdown().is_some() || state.held_vms().next().is_some() {
+            return Some(format!("{:?}; {} VMs are held", state.shutdown(), state.held_vms().count()));
+        }
         self.hosts.iter().enumerate().find_map(|(number, host)| {
             let stored = state.hosts.get(&host.uid)?;
             let order = state.keeper_order(stored);

@@ -48,6 +48,7 @@ impl World {
                     trouble.steps_before_cut = self.side_rng.within(0..3);
                 }
                 trouble.pool_faults.push(of_pool);
+                trouble.first_pool_fault_at.get_or_insert(self.now);
             }
         }
     }

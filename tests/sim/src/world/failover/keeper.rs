@@ -131,6 +131,9 @@ impl World {
 
     /// `began_at` is none if the count has failed, or has found a revocation.
     pub(super) fn end_count(&mut self, host: usize, slot: Slot, began_at: Option<BootTime>) {
+        if let Some(began_at) = began_at {
+            self.note_count(host, began_at);
+        }
         let began_at = began_at.map(|began_at| self.lease_start(host, began_at));
         self.hosts[host].keeper.counted.push((slot, began_at));
         self.run_keeper(host);

@@ -5,7 +5,7 @@ use berth_model::failover::{FailoverMode, FailoverSettings, Protection};
 use berth_model::mobility::{MigrationCause, MigrationMethod, VmMobility};
 use berth_model::placement::{RuleStrength, Rules, Selector, TopologyKey, VmAffinity};
 use berth_model::testing::operator_actor;
-use berth_model::vm::Performance;
+use berth_model::vm::{Performance, StartOrder};
 use berth_model::{Bytes, Millis, Name, Uid};
 use berth_state::failover::FailoverCommand;
 use berth_state::mobility::MigrationCommand;
@@ -79,6 +79,10 @@ impl World {
                     let (strength, vms) = (RuleStrength::Required, Selector::from_labels(&request.labels));
                     request.rules.affinity =
                         vec![VmAffinity { anti: false, strength, topology_key: TopologyKey::Host, vms }];
+                }
+                if setup.has_start_order {
+                    request.labels.insert(StartOrder::RANK_LABEL.into(), number.to_string());
+                    request.labels.insert(StartOrder::DELAY_LABEL.into(), "3s".into());
                 }
                 if self.settings.equipment().has_balancer {
                     request.nics = None;

@@ -322,6 +322,7 @@ impl World {
         if state.is_some() && !is_copy {
             if host.guests.insert(vm) {
                 self.checker.guest_started(number, vm);
+                self.note_guest_change(vm, true);
                 self.check_guests_are_guarded(number);
             }
             if was_outdated {
@@ -330,6 +331,7 @@ impl World {
             }
         } else if host.guests.remove(&vm) {
             self.checker.guest_stopped(number, vm);
+            self.note_guest_change(vm, false);
         }
         if is_copy { self.release_disks(number, vm) } else { self.take_back_disks(number, vm) }
     }

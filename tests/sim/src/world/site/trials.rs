@@ -64,7 +64,8 @@ impl World {
             }
             promised.extend(explained.map(|target| (vm.uid(), target)));
         }
-        let worst_case = FailoverTimes { lease: state.failover_settings().lease }.worst_case_total(FenceProof::Lease);
+        let worst_case = FailoverTimes { lease: state.failover_settings().lease }
+            .worst_case_total(FenceProof::Lease, state.failover_settings().bmc_wait());
         self.site.stage = Stage::Loss(Loss { host, promised, deadline: self.now + worst_case.0 });
         self.lose_power(host);
     }

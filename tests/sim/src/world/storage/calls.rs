@@ -72,6 +72,11 @@ impl World {
                 let report = self.run_ceph_order(number, &order);
                 self.answer_call(number, requester, reply, report);
             }
+            HostCall::Invite(reply) => {
+                let refusal = self.invite(number, requester.member);
+                self.answer_call(number, requester, reply, refusal);
+            }
+            HostCall::CopyConnections(_, reply) => self.answer_call(number, requester, reply, ()),
             call @ HostCall::BackupPool(..) => {
                 self.fail_call(1, requester, call, CallError::Unsupported("simulated pools list no backups".into()));
             }
@@ -90,6 +95,8 @@ impl World {
             HostCall::BackupPool(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::Witness(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::ReadCpuUse(reply) => self.reply_after(pause, requester, reply, Err(error)),
+            HostCall::Invite(reply) => self.reply_after(pause, requester, reply, Err(error)),
+            HostCall::CopyConnections(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::ListDisks(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
         }
     }

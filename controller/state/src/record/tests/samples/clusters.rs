@@ -33,6 +33,7 @@ pub(crate) fn cluster_with_all_objects() -> Cluster {
         observed: Some(rich_observed()),
         protected_since: berth_model::Revision(0),
         evicted_run: None,
+        hold: None,
     };
     let refusals = vec![(name("h1"), "is cordoned".into())];
     let unplaced = Some(Unplaced { since: NOW, hosts: 1, refusals });
@@ -55,7 +56,8 @@ pub(crate) fn cluster_with_all_objects() -> Cluster {
     };
     let stamp = Stamp { incarnation: Incarnation(1), epoch: Epoch(9) };
     let volumes = vec![volume_uid(4)];
-    host.evictions = vec![Eviction { vm: vm_uid(60), stamp, resources: resources(), volumes, with_disk: true }];
+    host.evictions =
+        vec![Eviction { vm: vm_uid(60), stamp, resources: resources(), volumes, with_disk: true, has_ended: false }];
     host.awaiting_report_since = Some(NOW);
     host.liveness = Liveness::Suspect;
     host.conditions = conditions();

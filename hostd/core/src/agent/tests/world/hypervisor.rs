@@ -45,6 +45,7 @@ impl World {
                         degraded: vec![],
                         machine: None,
                         has_old_qemu: false,
+                        qemu: crate::backend::QemuState::Answers,
                     },
                 );
             }

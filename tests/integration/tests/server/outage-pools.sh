@@ -1,0 +1,10 @@
+# On both servers, when berth-hostd is installed: a share of NFS version 3, and a thin pool.
+mkdir -p /mnt/nfs3
+if [ "$number" = 1 ]; then
+    mkdir /srv/old
+    exportfs -o rw,no_root_squash,fsid=1 10.0.0.0/24:/srv/old
+fi
+wait_until mount -t nfs -o vers=3,lookupcache=positive 10.0.0.1:/srv/old /mnt/nfs3
+truncate -s 7G lvm.img
+vgcreate group "$(losetup --find --show lvm.img)"
+lvcreate --type thin-pool --size 6G --name thin group

@@ -1,0 +1,82 @@
+# The NFS server hangs for all hosts and for one; a thin volume of $thin_gib GiB migrates; the cluster shuts down.
+trap 'echo "failed: $BASH_COMMAND" >&2; berth vm list; berth ha status; berth migration list; show_logs; nft delete table cut; touch /srv/export/failed; sleep 60' ERR
+cut_off() { nft "add table cut; add chain cut in { type filter hook input priority 0; ip saddr $1 tcp dport 2049 drop; }"; }
+runs_on() { [ "$(vm_field "$1" '.status.host + " " + .status.phase')" = "$2 Running" ]; }
+status_says() { [[ $(berth ha status) == *"$1"* ]]; }
+status_lacks() { ! status_says "$1"; }
+small=(--cpus 1 --memory 128MiB --performance density --grace 1s)
+
+step 'guests on the second host'
+berth host add h2 | grep -o 'berth\.host[^ ]*' > /mnt/nfs/token
+for host in h1 h2; do
+    wait_until sh -c "berth host show $host --output json | grep pc-q35"
+done
+berth pool create nfs --kind shared-directory --path /mnt/nfs/pool
+berth pool create nfs3 --kind shared-directory --path /mnt/nfs3
+berth pool create thin --kind lvm-thin --thin-pool group/thin --overcommit 10000%
+berth ha enable --mode bmc --pool-wait 40s
+berth host cordon h1
+# Only one guest boots, because each takes minutes.
+truncate -s 1M empty.raw
+berth image create empty --file empty.raw
+berth volume create records --size 16MiB --class nfs
+berth vm create old --image empty "${small[@]}" --class nfs3 --protection on
+berth vm create local --image empty "${small[@]}"
+berth vm create db --image tiny "${small[@]}" --class nfs --volume records --protection on --user-data /given/records.sh
+berth host uncordon h1
+expect 'protection on NFS 3' LocksOutliveHost "$(vm_field old '.status.conditions[] | select(.type == "Protected") | .reason')"
+berth ha explain db | grep 'NFS server releases'
+guest_prints db 'synced 3 '
+
+step 'the server hangs for all'
+cut_off 10.0.0.0/24
+wait_until status_says 'nor can any other host'
+sleep 45
+nft delete table cut
+wait_until status_lacks 'cannot use pool'
+berth vm console db --new --until 'synced ' --timeout 5m > /dev/null
+wait_until runs_on db h2
+
+step 'the server hangs for the second host'
+cut_off 10.0.0.2
+cut_at=$SECONDS
+wait_until status_says 'h2 cannot use pool nfs3'
+berth vm restart local --force
+berth vm list
+wait_until runs_on db h1
+echo "figure: the guest ran on the other host $((SECONDS - cut_at)) s after the cut"
+berth vm restart local --force
+expect 'host of the guest on NFS 3' h2 "$(vm_field old .status.host)"
+guest_prints db 'synced '
+nft delete table cut
+wait_until sh -c "[ \"\$(berth host show h2 --output json | jq '.status.evictions | length')\" = 0 ]"
+berth vm console db --new --until 'synced ' --timeout 5m > /dev/null
+disk=/mnt/nfs/pool/$(berth volume show records --output json | jq --raw-output .metadata.uid).qcow2
+expect 'owner of the disk' "$(stat --format %u "/proc/$(qemu_of db)")" "$(stat --format %u "/srv/export/${disk#/mnt/nfs/}")"
+berth vm stop db --force
+qemu-img convert -O raw "$disk" records.raw
+expect 'boots that wrote, one after the other' 2 "$(tr -d '\0' < records.raw | cut -d ' ' -f 2 | uniq | wc -l)"
+berth vm stop old --force
+
+step 'a thin volume migrates'
+berth host cordon h2
+berth volume create sparse --size "${thin_gib}GiB" --class thin
+berth vm create thin --image empty "${small[@]}" --volume sparse
+berth host uncordon h2
+volume=$(lvs --noheadings --options lv_path --select "lv_size = ${thin_gib}g" | tr -d ' ')
+head -c 1M /dev/urandom > block
+for _ in $(seq $((thin_gib * 1024 / 500))); do echo block; done | xargs cat | dd of="$volume" bs=1M seek=1000 iflag=fullblock oflag=direct
+used=$(lvs --noheadings --options data_percent group/thin)
+berth vm migrate thin --to h2 --wait-timeout 50m
+berth ha disable
+touch /mnt/nfs/migrated
+wait_until test -s /srv/export/used
+expect 'use of the thin pool' "$used" "$(cat /srv/export/used)"
+echo "figure: both thin pools had$used % in use"
+
+step 'the cluster shuts down'
+umount --lazy /mnt/nfs /mnt/nfs3
+berth cluster shutdown --yes
+echo 'waiting until this machine has shut down'
+exec > /dev/null 2>&1
+sleep infinity
