@@ -12,6 +12,7 @@ use crate::plan::failover::{SETUP_END, SHARED_POOLS, Setup};
 use crate::plan::{Fault, Plan};
 
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "tests combine them freely")]
 pub struct Scenario {
     pub hosts: usize,
     pub settings: FailoverSettings,
@@ -25,10 +26,12 @@ pub struct Scenario {
     pub has_start_order: bool,
     /// Whether the operator shuts the cluster down at second 0.
     pub shuts_down: bool,
+    /// Whether the controllers have moved when a host comes back.
+    pub forgets_controllers: bool,
 }
 
 impl Scenario {
-    /// The seed determines only the latencies.
+    /// The seed determines only the latencies. With `BERTH_VERBOSE`, it prints every event.
     pub fn run(&self, seed: u64) -> Outcome {
         let setup = Setup {
             equipment: crate::plan::site::Equipment::default(),
@@ -38,6 +41,7 @@ impl Scenario {
             has_aimed_faults: false,
             single_loss: self.is_timed.then_some((0, SETUP_END)),
             has_start_order: self.has_start_order,
+            forgets_controllers: self.forgets_controllers,
             shutdown_at: self.shuts_down.then_some(SETUP_END),
         };
         let to_fault = |(kind, host, seconds): &(FaultKind, usize, Range<u64>)| {
@@ -46,6 +50,11 @@ impl Scenario {
         let faults: Vec<_> = self.faults.iter().map(to_fault).collect();
         let end = faults.iter().map(|fault| fault.starts_at + fault.duration).max().unwrap_or(SETUP_END);
         let plan = Plan::of_failover(Rng::new(seed), setup, faults, end);
-        history::run_plan(seed, plan, Variant { scope: Scope::Failover, injected_bug: None }, false)
+        history::run_plan(
+            seed,
+            plan,
+            Variant { scope: Scope::Failover, injected_bug: None },
+            std::env::var_os("BERTH_VERBOSE").is_some(),
+        )
     }
 }

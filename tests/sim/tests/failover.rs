@@ -35,6 +35,7 @@ fn cluster(hosts: usize, faults: &[(FaultKind, usize, Range<u64>)]) -> Scenario 
         is_timed: false,
         has_start_order: false,
         shuts_down: false,
+        forgets_controllers: false,
     }
 }
 
@@ -210,6 +211,21 @@ fn only_a_host_that_loses_its_pool_alone_gives_up() {
         assert_eq!(run(&scenario), Effects { restarts: expected, ..Effects::default() });
         assert_eq!(count(&scenario, "VM given up"), expected);
     }
+}
+
+#[test]
+fn qemu_that_cannot_end_keeps_its_vm() {
+    let mut scenario = Scenario { has_start_order: true, ..cluster(3, &[(PoolHung, 0, LONG)]) };
+    scenario.settings.outages.pool_wait = Some(Millis::seconds(10));
+    let outcome = scenario.run(1);
+    assert_eq!(outcome.failure, None);
+    assert!(outcome.guest_changes[3..].iter().all(|(at, ..)| *at > LONG.end * 1000), "{:?}", outcome.guest_changes);
+}
+
+#[test]
+fn host_that_knows_no_controller_comes_back() {
+    let scenario = Scenario { forgets_controllers: true, ..cluster(3, &[(PowerCut, 0, 0..5)]) };
+    assert_eq!(run(&scenario), Effects { restarts: 1, ..Effects::default() });
 }
 
 #[test]

@@ -164,7 +164,10 @@ impl StartsAndStops {
         for vm in view.vms_by_name(Some(project), None) {
             let Some(order) = vm.start_order().filter(|_| should_run(vm)) else { continue };
             let is_current = |host: &Host| {
-                led_for >= TRUST_REPORTS_AFTER || host.failover.booted_at.is_some_and(|at| time.since(at) <= led_for)
+                // A host that returns is alive from its first heartbeat, before it has reported that its guests are gone.
+                let heard_for = led_for.min(time.distance(host.liveness_since));
+                heard_for >= TRUST_REPORTS_AFTER
+                    || host.failover.booted_at.is_some_and(|at| time.since(at) <= heard_for)
             };
             let run =
                 vm.observed.as_ref().filter(|observed| observed.state == DomainState::Running && observed.failures < 2);

@@ -40,6 +40,8 @@ pub(crate) struct Setup {
     pub(crate) equipment: super::site::Equipment,
     /// Whether the number of each VM is its rank in a start order, with a delay of three seconds.
     pub(crate) has_start_order: bool,
+    /// Whether a daemon that starts again knows only an address where no controller is.
+    pub(crate) forgets_controllers: bool,
     /// When the operator shuts the cluster down.
     pub(crate) shutdown_at: Option<u64>,
 }
@@ -132,6 +134,7 @@ fn draw_setup(rng: &mut Rng, hosts: usize) -> Setup {
         has_aimed_faults: true,
         single_loss: None,
         has_start_order: rng.chance(15),
+        forgets_controllers: false,
         shutdown_at: None,
     }
 }

@@ -57,6 +57,7 @@ pub(super) fn plan(seed: u64) -> Plan {
         has_aimed_faults: false,
         single_loss: None,
         has_start_order: false,
+        forgets_controllers: false,
         shutdown_at: None,
         equipment,
     };

@@ -228,7 +228,9 @@ impl World {
             version: "simulated".into(),
             machine_uuid: self.settings.failover.is_some().then(|| machine_uuid(number)),
         };
-        let options = Options::new((0..MEMBER_COUNT).map(member::api_address).collect());
+        let forgets = host.boots > 0 && self.settings.failover.as_ref().is_some_and(|setup| setup.forgets_controllers);
+        let addresses = (0..MEMBER_COUNT).map(member::api_address).collect();
+        let options = Options::new(if forgets { vec![member::SILENT_ADDRESS.into()] } else { addresses });
         let ledger_for_bug =
             Some(ledger.clone()).filter(|_| self.settings.injected_bug == Some(InjectedBug::StartFromLedger));
         host.agent = Some(Agent::new(identity, ledger, options, now, entropy));

@@ -25,6 +25,9 @@ use crate::bugs::InjectedBug;
 use crate::checker::ReportPosition;
 use crate::tally::{self, EventGroup};
 
+/// Nothing answers there.
+pub(crate) const SILENT_ADDRESS: &str = "10.9.9.9:7440";
+
 /// API address of a controller.
 pub(crate) fn api_address(member: usize) -> String {
     format!("10.0.0.{}:7440", member + 1)

@@ -105,6 +105,9 @@ pub(crate) struct SimConnection {
 impl World {
     /// A host opens a connection.
     pub(super) fn connect(&mut self, host: usize, connection: ConnectionId, address: &str) {
+        if address == member::SILENT_ADDRESS {
+            return;
+        }
         self.last_connection += 1;
         let id = SimConnectionId(self.last_connection);
         let daemon_start = self.hosts[host].daemon_start_count;

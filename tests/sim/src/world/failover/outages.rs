@@ -7,6 +7,8 @@ use berth_model::{Millis, VmUid};
 use berth_state::failover::FailoverCommand;
 
 use super::FailoverEvent;
+use crate::history::Scope;
+use crate::plan::FaultKind;
 use crate::tally::EventGroup;
 use crate::world::{Operation, World};
 
@@ -16,6 +18,11 @@ const SHUTDOWN_INTERVAL: u64 = 2000;
 
 impl World {
     pub(in crate::world) fn invite(&mut self, host: usize, member: usize) -> Option<String> {
+        // The host that a stranded leader keeps is on its side of the partition.
+        let mut connections = self.hosts[host].connections.values().filter_map(|id| self.connections.get(id));
+        if connections.any(|connection| self.members.get(connection.member).is_some_and(|old| old.is_stranded)) {
+            return None;
+        }
         let (leadership, info) = (self.members[member].leadership.clone(), self.latest_state().info?);
         let (address, term) = (leadership.leader_api?, leadership.term);
         self.feed_agent(
@@ -23,6 +30,15 @@ impl World {
             Input::Invited(Invitation { address, incarnation: info.incarnation, term, is_recall: false }),
         );
         self.hosts[host].agent.as_ref()?.refusal().map(str::to_owned)
+    }
+
+    /// The limits for the progress of a site assume that a guest can be stopped.
+    pub(in crate::world) fn is_qemu_hung(&self, host: usize, vm: VmUid) -> bool {
+        let state = self.latest_state();
+        self.settings.scope == Scope::Failover
+            && self.has_pool_fault(host, FaultKind::PoolHung)
+            && self.hosts[host].guests.contains(&vm)
+            && state.vms.get(&vm).is_some_and(|vm| state.shared_pools_of(vm).next().is_some())
     }
 
     pub(in crate::world) fn note_guest_change(&mut self, vm: VmUid, has_started: bool) {

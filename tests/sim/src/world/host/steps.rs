@@ -183,6 +183,10 @@ impl World {
                 ) => {}
             }
         }
+        if matches!(step, Step::ForceOff(_)) && self.is_qemu_hung(number, vm) {
+            let (operation, message) = ("forcing off".into(), "one of its disks does not answer".into());
+            return StepResult::Failed(BackendError::Failed { reason: "ForceOffFailed", operation, message });
+        }
         let result = self.change_domain(number, vm, |machine| machine.execute(step, Some(wall)));
         if let (Step::Start(spec), true) = (step, result.is_ok()) {
             self.checker.check_start(number, vm, spec.metadata.stamp, spec.metadata.restart_count);
