@@ -59,7 +59,7 @@ impl World {
         self.checker.record_event(format_args!("BMC of machine {machine} gets {call:?} for host {meant_for}"));
         match call {
             BmcCall::Read(reply) | BmcCall::Check(reply) if is_silent => {
-                self.reply_after(TIMEOUT, requester, reply, Err(silence()))
+                self.reply_after(TIMEOUT, requester, reply, Err(silence()));
             }
             BmcCall::Switch(_, reply) if is_silent => self.reply_after(TIMEOUT, requester, reply, Err(silence())),
             BmcCall::Read(reply) | BmcCall::Check(reply) => {

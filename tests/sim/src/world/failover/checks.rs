@@ -81,7 +81,7 @@ impl World {
                 self.aim_faults_at_fence(self.host_by_uid[host]);
             }
             FailoverCommand::SetHold { vm, to: Some(berth_model::vm::Hold::LostPool(_)), .. } => {
-                self.check_giving_up(*vm)
+                self.check_giving_up(*vm);
             }
             FailoverCommand::ReleaseVm { vm } => self.check_release(*vm),
             FailoverCommand::UpdateGuard { host } if self.now > SETUP_END => {

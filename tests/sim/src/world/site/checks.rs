@@ -166,8 +166,9 @@ impl World {
         if drain.state != DrainState::Running || drain.is_partial || !self.works(state, drain.host) {
             return Vec::new();
         }
-        // A call that a fault has lost must time out first.
-        let is_calm = self.site.last_trouble.0 + CALM_TIME < self.now;
+        // A call that a fault or a reboot has lost must time out first.
+        let booted_at = self.hosts[self.host_by_uid[&drain.host]].booted_at;
+        let is_calm = self.site.last_trouble.0.max(booted_at) + CALM_TIME < self.now;
         let backups =
             state.running_jobs().filter(|job| is_calm && job.host == Some(drain.host) && is_scheduled(state, job));
         let mut waits: Vec<_> = backups
