@@ -17,6 +17,8 @@ berth pool create thin --kind lvm-thin --thin-pool group/thin --overcommit 10000
 berth ha enable --mode bmc --pool-wait 40s
 berth host cordon h1
 # Only one guest boots, because each takes minutes.
+# The boot sector of the others only halts.
+{ printf '\xfa\xf4'; head -c 508 /dev/zero; printf '\x55\xaa'; } > empty.raw
 truncate -s 1M empty.raw
 berth image create empty --file empty.raw
 berth volume create records --size 16MiB --class nfs
