@@ -156,8 +156,11 @@ impl World {
                 self.count_guest_cluster(state);
                 self.site.stage = Stage::Rest;
             }
+            // The operator may have uncordoned a host that is still shutting down.
             Stage::Rest
-                if self.unsettled_reason().is_none() && state.hosts.values().all(|host| !host.spec.cordoned) =>
+                if self.unsettled_reason().is_none()
+                    && self.site.leaving_hosts.is_empty()
+                    && state.hosts.values().all(|host| !host.spec.cordoned) =>
             {
                 self.begin_trial(state);
             }
