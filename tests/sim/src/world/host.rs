@@ -233,6 +233,8 @@ impl World {
         let options = Options::new(if forgets { vec![member::SILENT_ADDRESS.into()] } else { addresses });
         let ledger_for_bug =
             Some(ledger.clone()).filter(|_| self.settings.injected_bug == Some(InjectedBug::StartFromLedger));
+        // A daemon that was killed has not finished the shutdown of its machine, and the next one does not know of it.
+        self.site.leaving_hosts.remove(&number);
         host.agent = Some(Agent::new(identity, ledger, options, now, entropy));
         let inventory = host.machine.inventory().clone();
         let current = host.daemon_start_count;
