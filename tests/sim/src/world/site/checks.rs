@@ -232,9 +232,7 @@ impl World {
         let machine = &self.hosts[self.host_by_uid[&drain.host]].machine;
         let is_alive = state.hosts[&drain.host].liveness == Liveness::Alive;
         let fault = |limit, object| Wait { limit, object, details: format!("{drain:?}") };
-        // A guest whose kernel has panicked loses nothing with the power, although its QEMU may last for another moment.
-        let has_panicked = |vm| machine.domains()[&vm].state == berth_model::vm::DomainState::Panicked;
-        let guests = state.vms_on(drain.host).filter(|vm| machine.is_active(vm.uid()) && !has_panicked(vm.uid()));
+        let guests = state.vms_on(drain.host).filter(|vm| machine.is_active(vm.uid()));
         let is_left = |job: &Job| {
             let was_host_alive = is_alive && state.hosts[&drain.host].liveness_since < drain.state_since;
             was_host_alive
