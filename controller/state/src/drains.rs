@@ -14,10 +14,10 @@ use berth_model::mobility::{
 };
 use berth_model::placement::Selector;
 use berth_model::storage::JobResult;
-use berth_model::vm::{RunStrategy, Vm};
+use berth_model::vm::{DomainState, RunStrategy, Vm};
 use berth_model::{HostUid, Millis, Name, Timestamp, Uid, VmUid};
 
-use crate::apply::is_confirmed_down;
+use crate::apply::{current_observation, is_confirmed_down};
 use crate::claims::{Claim, Operation};
 use crate::mobility::involves;
 use crate::{Body, Change, Cluster, ObjectVersions, Precondition};
@@ -291,7 +291,10 @@ impl Cluster {
     pub fn needs_host(&self, vm: &Vm, host: HostUid) -> bool {
         let is_placed_there = vm.assignment.as_ref().is_some_and(|assignment| assignment.host == host);
         let is_migrating = self.active_migration(vm.uid()).is_some_and(|migration| involves(migration, host));
-        is_placed_there && !is_confirmed_down(vm) || is_migrating
+        // Its QEMU has the disks open until the host has ended it.
+        let has_panicked = self.has_claims()
+            && current_observation(vm).is_some_and(|observed| observed.state == DomainState::Panicked);
+        is_placed_there && (has_panicked || !is_confirmed_down(vm)) || is_migrating
     }
 
     /// The VMs that need a host, in ascending order of UID.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use berth_model::host::{CordonOwner, Host};
+use berth_model::host::{CordonOwner, Host, Liveness};
 use berth_model::mobility::{
     DisruptionBudget, Drain, DrainState, DrainedVm, Evacuation, MigrationCause, MigrationMethod, MigrationState,
 };
@@ -393,6 +393,13 @@ pub(super) fn follow_shutdown(cluster: &mut Cluster, changes: &mut Vec<Change>, 
         }
     } else if is_owner && !is_leaving {
         cordon::let_go(cluster, changes, uid, CordonOwner::Shutdown);
+    }
+}
+
+/// An operator cannot uncordon a machine while it goes down: the VMs that it got would go down with it.
+pub(super) fn keep_cordon_of_shutdown(cluster: &mut Cluster, changes: &mut Vec<Change>, uid: HostUid) {
+    if cluster.hosts.get(&uid).is_some_and(|host| !host.spec.cordoned && host.liveness == Liveness::Alive) {
+        follow_shutdown(cluster, changes, uid);
     }
 }
 

@@ -35,6 +35,7 @@ mod web_session;
 
 pub use network::{AUTO_SUBNET_POOL, preview_network, preview_nics};
 pub use network_object::preview_address;
+pub(crate) use power::current_observation;
 pub use power::{is_confirmed_down, stays_down};
 
 use berth_model::{Revision, Timestamp};
@@ -250,7 +251,8 @@ fn dispatch(
             resize::resize(cluster, changes, at, *vm, (spec, resources), *expect)
         }
         Body::RenameVm { vm, name, expect } => vm::rename(cluster, changes, *vm, name, *expect),
-        Body::UpdateHost { host, patch, expect } => host_admin::update(cluster, changes, *host, patch, *expect),
+        Body::UpdateHost { host, patch, expect } => host_admin::update(cluster, changes, *host, patch, *expect)
+            .inspect(|_| drain::keep_cordon_of_shutdown(cluster, changes, *host)),
         Body::ConfirmDead { host, expect } => host_admin::confirm_dead(cluster, changes, *host, *expect),
         Body::RemoveHost { host, never_returns, expect } => {
             host_admin::remove(cluster, changes, at, *host, *never_returns, *expect)

@@ -286,7 +286,7 @@ fn request_run(vm: &mut Vm) {
 }
 
 /// Last report from the host of the current placement.
-fn current_observation(vm: &Vm) -> Option<&Observed> {
+pub(crate) fn current_observation(vm: &Vm) -> Option<&Observed> {
     let epoch = vm.assignment.as_ref()?.epoch;
     vm.observed.as_ref().filter(|observed| observed.epoch == epoch)
 }
