@@ -90,4 +90,10 @@ pub enum InjectedBug {
     TiedVmsStay,
     /// A drain leaves stopped VMs with shared disks on their host
     StoppedVmStays,
+    /// A BMC cuts the power without the wait that the operator has set
+    BmcWaitIgnored,
+    /// A host without its pool gives up its VMs although the operator has not allowed it
+    GivenUpUnasked,
+    /// The next host of a load balancer does not get its connections
+    ConnectionsNotCopied,
 }

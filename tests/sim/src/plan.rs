@@ -147,6 +147,10 @@ pub enum FaultKind {
     SecondPoolCut,
     /// A host's accesses to the shared pools take up to 15 s.
     SlowPool,
+    /// Nobody accepts a host's certificate, until the operator recalls the host.
+    CertificateExpired,
+    /// A host is off, and then joins under its name with an empty disk.
+    Reinstalled,
 }
 
 impl FaultKind {
@@ -281,6 +285,8 @@ impl FaultKind {
             Self::PoolFails => "pool fails",
             Self::SecondPoolCut => "second pool cut",
             Self::SlowPool => "slow pool",
+            Self::CertificateExpired => "certificate expired",
+            Self::Reinstalled => "reinstalled",
         }
     }
 
@@ -331,6 +337,8 @@ impl FaultKind {
             | Self::PoolHung
             | Self::PoolFails
             | Self::SecondPoolCut
+            | Self::CertificateExpired
+            | Self::Reinstalled
             | Self::SlowPool => 1000..20_000,
         }
     }

@@ -303,7 +303,9 @@ const EXPECTED_FAILOVER_COMMANDS: [&str; 13] = [
     "FenceHost",
     "CompleteFence",
 ];
-const EXPECTED_FAILOVER_EVENTS: [&str; 15] = [
+const EXPECTED_FAILOVER_EVENTS: [&str; 17] = [
+    "host turned away",
+    "host reinstalled",
     "VM given up",
     "host switched on",
     "fenced by lease",
@@ -321,7 +323,8 @@ const EXPECTED_FAILOVER_EVENTS: [&str; 15] = [
     "power-off ignored",
 ];
 
-const EXPECTED_SITE_EVENTS: [&str; 6] = [
+const EXPECTED_SITE_EVENTS: [&str; 7] = [
+    "connections handed over",
     "dry run tried",
     "forecast of failover tried",
     "Ceph consents",

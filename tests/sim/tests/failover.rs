@@ -5,8 +5,8 @@ use std::ops::Range;
 use berth_model::Millis;
 use berth_model::failover::{FailoverMode, FailoverSettings};
 use berth_sim::scenario::FaultKind::{
-    AllControllersCrash, FollowerCrash, HostDisconnected, HostFrozen, KeeperKilled, LeaderCrash, LeaderFrozen,
-    LeaderStranded, PoolCut, PoolHung, PowerCut,
+    AllControllersCrash, CertificateExpired, FollowerCrash, HostDisconnected, HostFrozen, KeeperKilled, LeaderCrash,
+    LeaderFrozen, LeaderStranded, PoolCut, PoolHung, PowerCut, Reinstalled,
 };
 use berth_sim::scenario::{BmcKind, FaultKind, Scenario};
 use berth_sim::tally::EventGroup;
@@ -226,6 +226,22 @@ fn qemu_that_cannot_end_keeps_its_vm() {
 fn host_that_knows_no_controller_comes_back() {
     let scenario = Scenario { forgets_controllers: true, ..cluster(3, &[(PowerCut, 0, 0..5)]) };
     assert_eq!(run(&scenario), Effects { restarts: 1, ..Effects::default() });
+}
+
+#[test]
+fn host_with_an_expired_certificate_is_named_and_keeps_its_vm() {
+    let scenario = cluster(3, &[(CertificateExpired, 0, LONG)]);
+    assert_eq!(run(&scenario), Effects::default());
+    assert_eq!(count(&scenario, "host turned away"), 1);
+}
+
+#[test]
+fn reinstalled_host_returns_before_and_after_its_failover() {
+    for (outage, evictions) in [(0..20, 0), (LONG, 1)] {
+        let scenario = cluster(3, &[(Reinstalled, 0, outage)]);
+        assert_eq!(run(&scenario), Effects { restarts: 1, evictions, ..Effects::default() });
+        assert_eq!(count(&scenario, "host reinstalled"), 1);
+    }
 }
 
 #[test]

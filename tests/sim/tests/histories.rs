@@ -260,6 +260,13 @@ fn lease_that_outlives_its_fence_is_found() {
 }
 
 #[test]
+fn outage_that_is_made_worse_is_found() {
+    for bug in [InjectedBug::BmcWaitIgnored, InjectedBug::GivenUpUnasked] {
+        assert_failover_bug_found(bug, "nothing is stopped that would have been fine");
+    }
+}
+
+#[test]
 fn unchecked_uuid_of_a_machine_is_found() {
     assert_failover_bug_found(InjectedBug::UuidUnchecked, "only the machine of a fenced host is switched off");
 }
@@ -283,6 +290,7 @@ fn faults_of_operations_at_the_same_time_are_found() {
         (InjectedBug::RestartInPlace, "nothing runs on a drained host"),
         (InjectedBug::TiedVmsStay, "a drain moves every VM that can leave"),
         (InjectedBug::StoppedVmStays, "stopped VMs with shared disks leave"),
+        (InjectedBug::ConnectionsNotCopied, "an address leaves a working host with its connections"),
     ] {
         let variant = Variant { scope: Scope::Site, injected_bug: Some(bug) };
         let mut failures = (1..500).filter_map(|seed| fleet::run_history(seed, variant, false).failure);

@@ -100,7 +100,18 @@ pub(super) fn plan(seed: u64) -> Plan {
             request_times.push(rng.within(times));
         }
     }
+    vary_returns(&mut Rng::for_purpose(seed, 1), &mut faults);
     Plan { request_times, ..Plan::of_failover(rng, setup, faults, end) }
+}
+
+fn vary_returns(rng: &mut Rng, faults: &mut [Fault]) {
+    for fault in faults {
+        if fault.kind == FaultKind::PowerCut && rng.chance(30) {
+            fault.kind = FaultKind::Reinstalled;
+        } else if fault.kind == FaultKind::HostDisconnected && rng.chance(10) {
+            fault.kind = FaultKind::CertificateExpired;
+        }
+    }
 }
 
 fn draw_setup(rng: &mut Rng, hosts: usize) -> Setup {

@@ -78,6 +78,9 @@ impl World {
                 let liveness = registered.liveness;
                 return Some(format!("host {number} is {liveness} with {orphans} orphans and {evictions} evictions"));
             }
+            if let Some(reason) = &registered.failover.turned_away {
+                return Some(format!("host {number} is shown as turned away: {reason}"));
+            }
             for (vm, domain) in host.machine.domains() {
                 let assignment = state.vms.get(vm).and_then(|vm| vm.assignment.as_ref());
                 if assignment.is_none_or(|assignment| {

@@ -7,6 +7,7 @@ mod faults;
 mod keeper;
 mod operator;
 mod outages;
+pub(super) mod returns;
 mod slots;
 
 use std::collections::BTreeSet;
@@ -83,6 +84,8 @@ pub(super) struct HostTrouble {
     counted_at: u64,
     longest_gap: u64,
     first_pool_fault_at: Option<u64>,
+    /// Number of active faults of this kind.
+    expired_certificates: u32,
 }
 
 impl World {

@@ -161,6 +161,8 @@ impl World {
             | FaultKind::PoolHung
             | FaultKind::PoolFails
             | FaultKind::SecondPoolCut
+            | FaultKind::CertificateExpired
+            | FaultKind::Reinstalled
             | FaultKind::SlowPool => {
                 let host = self.victim(fault)?;
                 self.start_failover_fault(host, fault);

@@ -153,6 +153,9 @@ impl World {
         if self.members.get(member).is_none_or(|member| !member.is_up()) {
             return self.notify_host_of_close(id, "connection refused");
         }
+        if self.has_expired_certificate(host) {
+            return self.notify_host_of_close(id, super::failover::returns::EXPIRED);
+        }
         let sim_connection = self.connections.get_mut(&id).expect("the connection exists");
         sim_connection.controller_end = ControllerEnd::Open;
         let (daemon_start, connection) = (sim_connection.daemon_start, sim_connection.host_connection_id);

@@ -1,5 +1,6 @@
 //! A night at a site: what passes each second, and how the night ends.
 
+mod addresses;
 mod bugs;
 mod ceph;
 mod checks;
@@ -9,6 +10,7 @@ mod operator;
 mod trials;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use berth_model::host::{CordonOwner, Host};
@@ -55,6 +57,8 @@ pub(super) struct Site {
     undisturbed_drains: BTreeSet<Uid>,
     /// The drains that have run while Ceph depended on their hosts.
     drains_with_ceph: BTreeSet<Uid>,
+    /// When the connections of an address were copied from the first host to the second.
+    copied_at: BTreeMap<(IpAddr, [HostUid; 2]), u64>,
 }
 
 #[derive(Debug, Default)]
@@ -156,11 +160,8 @@ impl World {
                 self.count_guest_cluster(state);
                 self.site.stage = Stage::Rest;
             }
-            // The operator may have uncordoned a host that is still shutting down.
             Stage::Rest
-                if self.unsettled_reason().is_none()
-                    && self.site.leaving_hosts.is_empty()
-                    && state.hosts.values().all(|host| !host.spec.cordoned) =>
+                if self.unsettled_reason().is_none() && state.hosts.values().all(|host| !host.spec.cordoned) =>
             {
                 self.begin_trial(state);
             }

@@ -151,6 +151,13 @@ impl World {
         }
     }
 
+    pub(super) fn remove_local_files(&mut self, host: usize) {
+        let local: Vec<_> = self.storage.files.keys().filter(|file| file.host == Some(host)).cloned().collect();
+        for file in local {
+            self.remove_file(&file);
+        }
+    }
+
     fn remove_file(&mut self, file: &FileKey) {
         if self.storage.files.remove(file).is_some() {
             self.checker.record_event(format_args!("{file:?} is removed"));

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use berth_control::reconcile;
-use berth_model::failover::{FailoverTimes, FenceProof};
+use berth_model::failover::{FailoverSettings, FailoverTimes, FenceProof};
 use berth_model::host::Host;
 use berth_model::testing::operator_actor;
-use berth_model::{HostUid, Revision};
+use berth_model::{HostUid, Millis, Revision};
 use berth_state::failover::FailoverCommand;
 use berth_state::{Cluster, Command, testing};
 
 use super::FailoverEvent;
+use crate::bugs::InjectedBug;
 use crate::world::member::Waiter;
 use crate::world::{VIRTUAL_TIME_START, World};
 
@@ -34,6 +35,16 @@ pub(in crate::world) fn keep_hosts_of_backup(restored: &mut Cluster, backup: &Cl
     for host in backup.hosts.values() {
         testing::inject_host(restored, &command, Host::clone(host));
     }
+}
+
+/// The settings by which the leader acts, while the checks go by those of the operator.
+pub(super) fn settings_with_bug(mut settings: FailoverSettings, bug: Option<InjectedBug>) -> FailoverSettings {
+    if bug == Some(InjectedBug::BmcWaitIgnored) {
+        settings.outages.bmc_wait = None;
+    } else if bug == Some(InjectedBug::GivenUpUnasked) {
+        settings.outages.pool_wait = Some(Millis::seconds(10));
+    }
+    settings
 }
 
 impl World {

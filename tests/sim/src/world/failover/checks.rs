@@ -46,6 +46,9 @@ impl World {
                 {
                     self.checker.count_event(EventGroup::Failover, "fence cancelled");
                 }
+                ObjectVersions::NetworkObject { before: Some(before), after: Some(after) } => {
+                    self.check_move_of_address(before, after);
+                }
                 ObjectVersions::Migration { before: Some(before), after: Some(after) }
                     if before.state != after.state =>
                 {

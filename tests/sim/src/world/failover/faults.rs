@@ -35,9 +35,11 @@ impl World {
         let until = self.now + fault.duration;
         let has_aimed_faults = self.failover_setup().has_aimed_faults;
         let trouble = &mut self.hosts[host].trouble;
-        trouble.has_missed_counts = true;
+        trouble.has_missed_counts |= fault.kind != FaultKind::CertificateExpired;
         match fault.kind {
             FaultKind::KeeperKilled => self.kill_keeper(host),
+            FaultKind::CertificateExpired => self.expire_certificate(host),
+            FaultKind::Reinstalled => self.lose_power(host),
             FaultKind::KeeperStalled => self.stall_keeper(host, until),
             FaultKind::HostFrozen => {
                 trouble.frozen_until = trouble.frozen_until.max(until);
@@ -61,6 +63,10 @@ impl World {
             self.retry_accesses(host);
         } else if kind == FaultKind::KeeperKilled {
             self.start_keeper(host);
+        } else if kind == FaultKind::CertificateExpired {
+            self.recall(host);
+        } else if kind == FaultKind::Reinstalled {
+            self.join_after_reinstalling(host);
         }
     }
 

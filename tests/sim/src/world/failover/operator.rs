@@ -59,7 +59,8 @@ impl World {
         let secret = CreateSecret { name: SECRET_NAME.into(), data: b"user:word".to_vec(), ..CreateSecret::default() };
         let key = MemberSealingKey { is_present: true };
         if let Ok(secret) = admit::create_secret(state, &secret, rng.next_u128(), &key) {
-            bodies.extend([secret, FailoverCommand::Configure { settings: setup.settings, expect }.into()]);
+            let settings = super::bugs::settings_with_bug(setup.settings, self.settings.injected_bug);
+            bodies.extend([secret, FailoverCommand::Configure { settings, expect }.into()]);
             for (host, kind) in setup.bmcs.iter().enumerate().filter_map(|(host, kind)| Some((host, (*kind)?))) {
                 let machine = if kind == BmcKind::Foreign { (host + 1) % self.hosts.len() } else { host };
                 let (host, bmc) = (self.hosts[host].uid, Some(bmc_of(machine, host)));

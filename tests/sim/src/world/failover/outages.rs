@@ -17,7 +17,10 @@ const SPARES: &str = "nothing is stopped that would have been fine within the al
 const SHUTDOWN_INTERVAL: u64 = 2000;
 
 impl World {
-    pub(in crate::world) fn invite(&mut self, host: usize, member: usize) -> Option<String> {
+    pub(in crate::world) fn invite(&mut self, host: usize, member: usize, is_recall: bool) -> Option<String> {
+        if self.has_expired_certificate(host) {
+            return Some(super::returns::EXPIRED.into());
+        }
         // The host that a stranded leader keeps is on its side of the partition.
         let mut connections = self.hosts[host].connections.values().filter_map(|id| self.connections.get(id));
         if connections.any(|connection| self.members.get(connection.member).is_some_and(|old| old.is_stranded)) {
@@ -25,10 +28,7 @@ impl World {
         }
         let (leadership, info) = (self.members[member].leadership.clone(), self.latest_state().info?);
         let (address, term) = (leadership.leader_api?, leadership.term);
-        self.feed_agent(
-            host,
-            Input::Invited(Invitation { address, incarnation: info.incarnation, term, is_recall: false }),
-        );
+        self.feed_agent(host, Input::Invited(Invitation { address, incarnation: info.incarnation, term, is_recall }));
         self.hosts[host].agent.as_ref()?.refusal().map(str::to_owned)
     }
 

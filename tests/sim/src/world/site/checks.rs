@@ -29,7 +29,7 @@ const NO_JOB_LEFT: Limit = Limit("a drain leaves no job", 0);
 const STOPPED_VMS_LEAVE: Limit = Limit("stopped VMs with shared disks leave", 0);
 
 /// By then, the leader knows the pools of all hosts again, in milliseconds.
-const CALM_TIME: u64 = 15_000;
+pub(super) const CALM_TIME: u64 = 15_000;
 
 struct Wait {
     limit: Limit,

@@ -17,6 +17,7 @@ use super::FileKey;
 use super::tasks::provenance;
 use crate::history::Scope;
 use crate::tally::EventGroup;
+use crate::world::failover::returns::EXPIRED;
 use crate::world::leader::Requester;
 use crate::world::{Event, World};
 
@@ -50,6 +51,9 @@ impl World {
         if host.agent.is_none() {
             return self.fail_call(1, requester, call, CallError::Failed("connection refused".into()));
         }
+        if self.has_expired_certificate(number) && !matches!(call, HostCall::Invite(_)) {
+            return self.fail_call(1, requester, call, CallError::Failed(EXPIRED.into()));
+        }
         match call {
             HostCall::RunTask(task, reply) => self.receive_task(number, *task, requester, reply),
             HostCall::ProbePools(probes, reply) => {
@@ -73,10 +77,13 @@ impl World {
                 self.answer_call(number, requester, reply, report);
             }
             HostCall::Invite(reply) => {
-                let refusal = self.invite(number, requester.member);
+                let refusal = self.invite(number, requester.member, false);
                 self.answer_call(number, requester, reply, refusal);
             }
-            HostCall::CopyConnections(_, reply) => self.answer_call(number, requester, reply, ()),
+            HostCall::CopyConnections(handover, reply) => {
+                self.copy_connections(&handover, number);
+                self.answer_call(number, requester, reply, ());
+            }
             call @ HostCall::BackupPool(..) => {
                 self.fail_call(1, requester, call, CallError::Unsupported("simulated pools list no backups".into()));
             }
