@@ -2,6 +2,7 @@
 import type { Browser, Page } from "playwright-core";
 import { afterAll, beforeAll, expect, test } from "vitest";
 
+import { FailoverService } from "../src/gen/berth/v1/failover_pb";
 import { GuestClusterService } from "../src/gen/berth/v1/guest_cluster_pb";
 import { confirm, field } from "./support/actions";
 import { launch, logIn } from "./support/browser";
@@ -67,6 +68,7 @@ const FORMS: [string, string, Record<string, string>?][] = [
   ["/kube", "staging > Upgrade…", { "Node image": "debian-13" }],
   ["/kube", "staging > Download kubeconfig…"],
   ["/kube", "staging > Delete…", { "Type “staging” to confirm": "staging" }],
+  ["/failover", "Shut down", { "Type “all” to confirm": "all" }],
 ];
 
 let cluster: Cluster;
@@ -131,4 +133,11 @@ test.each(FORMS)("%s: %s", async (path, opener, fields = {}) => {
   if (refusals.length > 0) await page.keyboard.press("Escape");
   await settle(page);
   expect(refusals).toEqual([]);
+});
+
+test("the shutdown of the last form can be ended", async () => {
+  await visit(page, "/failover");
+  await open("Start the guests");
+  await page.getByText("The cluster keeps its guests down").waitFor({ state: "detached" });
+  expect((await cluster.api.call(FailoverService.method.getShutdown, {})).isActive).toBe(false);
 });

@@ -105,7 +105,7 @@ async fn sent_by<R: Message + Default>(method: &'static str, arguments: Vec<Stri
     let bytes = recorded.lock().unwrap().take();
     let bytes = bytes.unwrap_or_else(|| panic!("{arguments:?} did not call {method}: {result:?} {}", stderr.text()));
     // `write` is the first field of the requests that have it, and shorter than 128 bytes.
-    let start = if bytes[0] == 0x0a && !["SwitchPower", "GetKubeconfig"].contains(&method) {
+    let start = if bytes[0] == 0x0a && !["SwitchPower", "GetKubeconfig", "RecallHost"].contains(&method) {
         2 + usize::from(bytes[1])
     } else {
         0
@@ -228,6 +228,8 @@ async fn forms_of_hosts_do_what_their_requests_do() {
         "UpdateFailoverSettings" UpdateFailoverSettingsRequest { mode: v1::FailoverMode::Off };
         "SuspendFailover" SuspendFailoverRequest { duration_ms: 86_400_000_u64 };
         "ResumeFailover" ResumeFailoverRequest {};
+        "BeginShutdown" BeginShutdownRequest { within_ms: 60_000_u64, is_for_guests_only: true };
+        "RecallHost" RecallHostRequest { host: "h1" };
         "ConfirmDead" ConfirmDeadRequest { name: "h1", name_again: "h1" };
         "RemoveHost" RemoveHostRequest { name: "h1", never_returns: true };
         "AdoptOrphan" AdoptOrphanRequest { host: "h1", vm: UID };

@@ -62,7 +62,7 @@ async fn wait_for_guests(session: &mut Session<'_>, mut answer: v1::ShutdownAnsw
     let (mut shown, mut last_wait) = (String::new(), None);
     loop {
         if !answer.is_active {
-            return Err(Failure::failed("somebody has ended the shutdown").code("BE-6098"));
+            return Err(Failure::failed("another operator has ended the shutdown").code("BE-6098"));
         }
         let count = answer.running_vms;
         let obstacle = if count > 0 { format!("{} may still run", vm_count(count as usize)) } else { answer.waits_for };

@@ -105,7 +105,7 @@ fn trouble_of(view: &Cluster, vm: &Vm) -> Option<Stranding> {
         let outlook = match crate::leader::wait_for_pool(view, vm) {
             _ if !is_elsewhere => "nor can any other host".into(),
             _ if !view.handles_outages() || !view.can_give_up(vm) => "it cannot leave by itself now".into(),
-            Ok(wait) => format!("it leaves after {} s, if another host has room for it", wait.0 / 1000),
+            Ok(wait) => format!("it leaves after {} s, if it fits on another host", wait.0 / 1000),
             Err(reason) => reason.into(),
         };
         return Some(Stranding::Down(format!("host {name} cannot use pool {}; {outlook}", pool.meta.name)));

@@ -105,3 +105,12 @@ pub(super) fn failover_settings(request: &mut v1::UpdateFailoverSettingsRequest)
 pub(super) fn suspend_failover(request: &mut v1::SuspendFailoverRequest) -> Option<Command> {
     Some(Command::new("ha suspend").option("for", span(take(&mut request.duration_ms))))
 }
+
+pub(super) fn begin_shutdown(request: &mut v1::BeginShutdownRequest) -> Option<Command> {
+    let command = Command::new("cluster shutdown").option("within", span(take(&mut request.within_ms)));
+    Some(command.flag("guests-only", take(&mut request.is_for_guests_only)).flag("yes", true))
+}
+
+pub(super) fn recall(request: &mut v1::RecallHostRequest) -> Option<Command> {
+    Some(Command::new("host recall").word(take(&mut request.host)))
+}

@@ -62,6 +62,7 @@ pub fn describe(method: &str, request: &[u8]) -> Result<Equivalent, DecodeError>
                     }
                 })*
                 "SwitchPower" => unstored(request, hosts::switch_power)?,
+                "RecallHost" => unstored(request, hosts::recall)?,
                 "GetKubeconfig" => unstored(request, guest_clusters::kubeconfig)?,
                 _ => Equivalent::default(),
             }
@@ -112,6 +113,7 @@ pub fn describe(method: &str, request: &[u8]) -> Result<Equivalent, DecodeError>
         "UpdateFailoverSettings" => UpdateFailoverSettingsRequest: hosts::failover_settings;
         "SuspendFailover" => SuspendFailoverRequest: hosts::suspend_failover;
         "ResumeFailover" => ResumeFailoverRequest: |_| Some(Command::new("ha resume"));
+        "BeginShutdown" => BeginShutdownRequest: hosts::begin_shutdown;
         "ConfigureUpdates" => ConfigureUpdatesRequest: updates::configure;
         "StartRollout" => StartRolloutRequest: updates::start;
         "SteerRollout" => SteerRolloutRequest: updates::steer;

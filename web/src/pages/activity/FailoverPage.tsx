@@ -39,6 +39,7 @@ import { ChangeForm, type Closable, useOpener } from "../shared/Change";
 import { CountField } from "../shared/fields";
 import { HostLink, numberColumn, someOf, textColumn, VmLink } from "../shared/Listing";
 import * as read from "../shared/read";
+import { ShutDownGuests, ShutdownNotice } from "./Shutdown";
 
 const MODES = [
   {
@@ -311,6 +312,7 @@ export default function FailoverPage() {
       subtitle="Protected VMs of a dead host start on other hosts."
       actions={
         <>
+          {can("host.confirm-dead", "") && <Button onClick={opener(ShutDownGuests, {})}>Shut down</Button>}
           {maySuspend && !until && <Button onClick={opener(Suspend, {})}>Suspend</Button>}
           {can("host.confirm-dead", "") && settings && (
             <Button variant="primary" onClick={opener(Configure, { settings })}>
@@ -321,6 +323,7 @@ export default function FailoverPage() {
       }
     >
       <Stack>
+        <ShutdownNotice />
         {!!until && (
           <Notice
             tone="warn"

@@ -177,6 +177,26 @@ function SwitchPower({ host, onClose }: Props) {
   );
 }
 
+function Recall({ host, onClose }: Props) {
+  const { name } = target(host);
+  return (
+    <ConfirmChange
+      title={`Call ${name} back?`}
+      action="Recall"
+      danger={false}
+      done={`Called ${name}`}
+      method={FailoverService.method.recallHost}
+      request={() => ({ host: name })}
+      after={({ problem }) => {
+        if (problem) toast.warning(`${name} is not back: ${problem}`);
+      }}
+      onClose={onClose}
+    >
+      The host learns where the controllers are. If this cluster was restored, the host leaves the original for it.
+    </ConfirmChange>
+  );
+}
+
 function ConfirmDead({ host, onClose }: Props) {
   const { name } = target(host);
   return (
@@ -281,6 +301,7 @@ export function useHostActions(): (host: Host) => MenuItem[] {
       mayFence && { label: "Set the BMC…", onSelect: opener(SetBmc, { host }) },
       mayFence && hasBmc && { label: "Switch the power…", onSelect: opener(SwitchPower, { host }) },
       mayFence && hasBmc && { label: "Remove the BMC…", danger: true, onSelect: opener(RemoveBmc, { host }) },
+      mayFence && host.liveness !== Liveness.ALIVE && { label: "Recall…", onSelect: opener(Recall, { host }) },
       mayFence &&
         host.liveness === Liveness.LOST && {
           label: "Confirm dead…",

@@ -52,6 +52,18 @@ impl Site {
         self.attempt(&format!("host uncordon {host}")).await;
     }
 
+    async fn stop_and_start_all(&self, rng: &mut Rng) {
+        if self.attempt("cluster shutdown --guests-only --within 30s --yes").await.exit == Some(0) {
+            pause(rng, 1..10).await;
+            for host in self.world.hosts() {
+                let running =
+                    self.world.host(&host).try_virsh(&["list", "--name", "--state-running"]).unwrap_or_default();
+                assert_eq!(running.trim(), "", "the cluster is shut down, also {host}");
+            }
+        }
+        berth(&self.world, "cluster start").await;
+    }
+
     async fn roll_out(&self) {
         let state = berth_json(&self.world, "update status").await["rollout"]["state"].take();
         let is_open = ["Running", "Paused", "Failed"].contains(&text(&state));
@@ -62,7 +74,7 @@ impl Site {
         let hosts = self.world.hosts();
         while self.is_night() {
             let host = rng.pick(&hosts);
-            match rng.within(0..10) {
+            match rng.within(0..12) {
                 0..6 => {
                     let guests = self.guests_of(host).await;
                     self.journal.disturb(format!("drain of {host}"), guests, self.service(host, &mut rng)).await;
@@ -73,6 +85,13 @@ impl Site {
                     let shown = berth_json(&self.world, &format!("host show {host}")).await;
                     assert_eq!(shown["spec"]["cordoned"], true, "only the operator may uncordon {host}");
                     self.attempt(&format!("host uncordon {host}")).await;
+                }
+                7 => drop(self.attempt("host recall").await),
+                8 => {
+                    let guests = self.guests.iter().map(|guest| guest.name.to_owned()).collect();
+                    self.journal
+                        .disturb("shutdown of the cluster".into(), guests, self.stop_and_start_all(&mut rng))
+                        .await;
                 }
                 _ => self.roll_out().await,
             }

@@ -28,11 +28,11 @@ use journal::Journal;
 
 /// Name, storage class and further options. Each has a volume and a load balancer of its name.
 const GUESTS: [(&str, &str, &str); 5] = [
-    ("db", "shared", "--protection on"),
+    ("db", "shared", "--protection on --label berth.dev/start-order=1 --label berth.dev/start-delay=5s"),
     ("app", "shared", "--protection on --label pair=1 --near host:pair=1"),
     ("cache", "shared", "--protection on --label pair=1 --near host:pair=1"),
     ("files", "local", "--eviction migrate-or-restart"),
-    ("batch", "shared", "--protection off --eviction restart"),
+    ("batch", "shared", "--protection off --eviction restart --label berth.dev/start-order=2"),
 ];
 /// For what is left to do when the night is over, such as a whole rollout.
 const MORNING_TIMEOUT: Duration = Duration::from_secs(600);
@@ -82,7 +82,7 @@ impl Site {
         )
         .await;
         let vault = create_shared_pool(&world, "vault", "backup-directory").await;
-        berth(&world, "ha enable --mode lease --lease-time 20s").await;
+        berth(&world, "ha enable --mode lease --lease-time 20s --pool-wait 30s").await;
         let [first, last] = [200, 209].map(|last| outside_address(&world, last));
         berth(&world, &format!("address pool create outside --range {first}-{last}")).await;
         let user_data = scratch.join("user-data");

@@ -68,16 +68,24 @@ impl Site {
                     self.resume(name, rng).await;
                 }
                 _ => {
-                    self.attempt(&format!("vm stop {name} {WAIT}{force}")).await;
+                    let target = if rng.chance(30) { format!("--selector app={name}") } else { name.into() };
+                    self.attempt(&format!("vm stop {target} {WAIT}{force}")).await;
                     if action == "restore" {
                         self.restore(guest).await;
                     }
                     pause(rng, 0..30).await;
-                    self.attempt(&format!("vm start {name} {WAIT}")).await;
+                    self.start(&target, rng).await;
                 }
             }
         };
         self.journal.disturb(format!("{action} of {name}"), vec![name.into()], work).await;
+    }
+
+    /// It is refused while the cluster is shut down.
+    async fn start(&self, target: &str, rng: &mut Rng) {
+        while self.attempt(&format!("vm start {target} {WAIT}")).await.err.contains("berth cluster start") {
+            pause(rng, 2..5).await;
+        }
     }
 
     /// It is refused while the VM migrates.
