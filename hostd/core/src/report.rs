@@ -330,9 +330,10 @@ fn reported_state(
         let reason = if is_new { StopReason::NeverStarted } else { StopReason::Unknown };
         return before.map_or(DomainState::Stopped(reason), |before| before.state);
     }
+    let is_abandoned = observed.is_some_and(|observed| matches!(observed.qemu, QemuState::Abandoned { .. }));
     match observed.map(|observed| observed.state) {
         Some(DomainState::Starting | DomainState::Running | DomainState::Paused)
-            if progress.shutdown_request.is_some() =>
+            if progress.shutdown_request.is_some() || is_abandoned =>
         {
             DomainState::Stopping
         }

@@ -50,7 +50,8 @@ impl ForcedStops {
             let disks: Vec<_> = live.disks.into_iter().filter(|disk| disk.volume.is_some()).collect();
             let files = disks.iter().filter(|disk| !matches!(disk.kind, DiskKind::Rbd(_)));
             if !self.do_disks_answer(vm, files.map(|disk| disk.path.clone()).collect()) {
-                let is_locked_out = disks.iter().all(|disk| nfs::lock_release(&disk.path) == LockRelease::AfterLease);
+                let mut written = disks.iter().filter(|disk| !disk.is_read_only);
+                let is_locked_out = written.all(|disk| nfs::lock_release(&disk.path) == LockRelease::AfterLease);
                 self.abandon(vm, &process, is_locked_out).map_err(|error| failed(error.to_string()))?;
                 return Err(failed("one of its disks does not answer".into()));
             }

@@ -45,6 +45,11 @@ pub struct ProcessUsage {
     pub resident_memory: Bytes,
 }
 
+/// The ID of the process or thread with this directory in `/proc`.
+fn id_of(dir: &Path) -> nix::Result<i32> {
+    dir.file_name().and_then(|name| name.to_str()?.parse().ok()).ok_or(nix::Error::ESRCH)
+}
+
 impl QemuProcess {
     /// Differs for every process of a boot.
     pub fn identity(&self) -> String {
@@ -52,17 +57,25 @@ impl QemuProcess {
     }
 
     /// Stops all its threads, without closing any of its files.
+    ///
+    /// A signal to the process would go to its main thread. While that waits for NFS, the others would go on.
+    #[expect(unsafe_code, reason = "tgkill has no wrapper")]
     pub fn suspend(&self) -> std::io::Result<()> {
-        self.signal(nix::sys::signal::Signal::SIGSTOP)
+        let process = id_of(&self.dir)?;
+        for entry in fs::read_dir(self.dir.join("task"))? {
+            let thread = id_of(&entry?.path())?;
+            // SAFETY: the call takes only numbers.
+            let result = unsafe { nix::libc::syscall(nix::libc::SYS_tgkill, process, thread, nix::libc::SIGSTOP) };
+            match nix::Error::result(result) {
+                Ok(_) | Err(nix::Error::ESRCH) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
     }
 
     pub fn kill(&self) -> std::io::Result<()> {
-        self.signal(nix::sys::signal::Signal::SIGKILL)
-    }
-
-    fn signal(&self, signal: nix::sys::signal::Signal) -> std::io::Result<()> {
-        let pid = self.dir.file_name().and_then(|name| name.to_str()?.parse().ok()).ok_or(nix::Error::ESRCH)?;
-        Ok(nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), signal)?)
+        Ok(nix::sys::signal::kill(nix::unistd::Pid::from_raw(id_of(&self.dir)?), nix::sys::signal::Signal::SIGKILL)?)
     }
 
     /// `None` if the domain does not run.

@@ -1,6 +1,8 @@
 # The second server only joins, and shows how full its thin pool is. The first one cuts it off, and switches it off in the end.
 until [ -s /mnt/nfs/token ]; do sleep 1; done
 berth-hostd join --name h2 --token "$(cat /mnt/nfs/token)" --controller 10.0.0.1:7440
+# The CPUs of a guest that is given up stop, although the main thread of its QEMU hangs.
+until [[ $(ps -eLo state=,comm=) == *'T CPU 0/KVM'* ]]; do sleep 10; done
 until [ -e /mnt/nfs/migrated ]; do
     [ ! -e /mnt/nfs/failed ]
     sleep 2
