@@ -251,11 +251,11 @@ fn hung_server_is_reset_before_its_vm_starts_elsewhere() {
     run_on_pair(include_str!("server/failover.sh"), include_str!("server/hanging-host.sh"), &files);
 }
 
-/// `BERTH_THIN_GIB` makes its volume smaller, which the emulated source has to read from end to end.
+/// `BERTH_THIN_GIB` is the size of the volume that migrates to its end. Under emulation, each GiB takes 20 s.
 #[test]
 fn two_servers_outlast_outages_of_nfs() {
     let files = packages_and_records_script();
-    let thin_gib = std::env::var("BERTH_THIN_GIB").unwrap_or_else(|_| "500".into());
+    let thin_gib = std::env::var("BERTH_THIN_GIB").unwrap_or_else(|_| "10".into());
     let pools = allow_block_devices() + include_str!("server/outage-pools.sh");
     let first = format!("thin_gib={thin_gib}\n{pools}{}", include_str!("server/outages.sh"));
     let second = format!("apt install ./berth-hostd_*.deb\n{pools}{}", include_str!("server/outage-host.sh"));

@@ -51,7 +51,12 @@ pub(super) async fn begin(mut session: Session<'_>, args: ShutdownArgs) -> Resul
     if running_vms > 0 || machines.values().any(|problem| !problem.is_empty()) {
         text.lines().for_each(|line| session.printer.print_note(line));
         let failure = Failure::failed("the shutdown is not complete").code("BE-6098");
-        return Err(failure.hint("switch the remaining machines off by hand, or end it with 'berth cluster start'"));
+        let remedy = if args.guests_only {
+            "'berth vm list -A' shows the remaining guests"
+        } else {
+            "switch the remaining machines off by hand"
+        };
+        return Err(failure.hint(format!("{remedy}; 'berth cluster start' ends the shutdown")));
     }
     session.print(&result, |_| text.clone())?;
     Ok(ExitStatus::Ok)
@@ -59,13 +64,26 @@ pub(super) async fn begin(mut session: Session<'_>, args: ShutdownArgs) -> Resul
 
 /// Returns how many could not be stopped.
 async fn wait_for_guests(session: &mut Session<'_>, mut answer: v1::ShutdownAnswer) -> Result<u32, Failure> {
-    let (mut shown, mut last_wait) = (String::new(), None);
+    let (mut shown, mut last_wait, mut has_warned) = (String::new(), None, false);
     loop {
         if !answer.is_active {
             return Err(Failure::failed("another operator has ended the shutdown").code("BE-6098"));
         }
         let count = answer.running_vms;
-        let obstacle = if count > 0 { format!("{} may still run", vm_count(count as usize)) } else { answer.waits_for };
+        let guests = (count > 0).then(|| format!("{} may still run", vm_count(count as usize)));
+        let obstacle = guests
+            .into_iter()
+            .chain(Some(answer.waits_for).filter(|text| !text.is_empty()))
+            .collect::<Vec<_>>()
+            .join("; ");
+        if count > 0
+            && Duration::from_millis(answer.left_ms) < POLL_INTERVAL
+            && !std::mem::replace(&mut has_warned, true)
+        {
+            session.printer.print_warning(
+                "the time is over; the remaining guests are forced off, and lose what they have not saved",
+            );
+        }
         if obstacle.is_empty() {
             return Ok(0);
         }
@@ -86,6 +104,6 @@ async fn wait_for_guests(session: &mut Session<'_>, mut answer: v1::ShutdownAnsw
 pub(super) async fn end(mut session: Session<'_>) -> Result<ExitStatus, Failure> {
     let (write, kind) = write();
     send!(session, &kind, service_client, end_shutdown, v1::EndShutdownRequest { write })?;
-    session.print_text("no shutdown keeps guests down; they start in their order\n")?;
+    session.print_text("the guests may run again, and start in their order\n")?;
     Ok(ExitStatus::Ok)
 }

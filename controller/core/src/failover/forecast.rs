@@ -29,6 +29,8 @@ pub enum Stranding {
     NoHost(Vec<(Name, Refusal)>),
     /// It does not work now, for this reason.
     Down(String),
+    /// It may still run.
+    WithoutPool(String),
 }
 
 impl fmt::Display for Stranding {
@@ -37,6 +39,7 @@ impl fmt::Display for Stranding {
             Self::NotProtected(cause) => cause.fmt(f),
             Self::NotFenced(obstacle) => obstacle.fmt(f),
             Self::Down(reason) => write!(f, "it is down now: {reason}"),
+            Self::WithoutPool(outlook) => f.write_str(outlook),
             Self::NoMajority => {
                 f.write_str("the machine of its host is a controller, without which the others have no majority")
             }
@@ -81,8 +84,42 @@ pub fn next_host(view: &Cluster, vm: &Vm, voters: &[Voter], now: Timestamp) -> R
     outcome.unwrap_or(Err(Stranding::NotProtected(NotProtected::NotPlaced)))
 }
 
+/// What is wrong already, so that a forecast would mislead.
 fn outage_of(view: &Cluster, vm: &Vm) -> Option<Stranding> {
-    (vm.assignment.is_none() && should_come_back(view, vm)).then(|| Stranding::Down(pending_message(vm)))
+    if !should_come_back(view, vm) {
+        return None;
+    }
+    if view.shutdown().is_some() && vm.hold.is_some() {
+        return Some(Stranding::Down("the cluster has shut down; 'berth cluster start' ends that".into()));
+    }
+    let Some(assignment) = &vm.assignment else { return Some(Stranding::Down(pending_message(vm))) };
+    let host = view.hosts.get(&assignment.host)?;
+    if host.liveness == Liveness::Alive {
+        return loss_of_pool(view, vm, host);
+    }
+    let name = &host.meta.name;
+    matches!(protection::outlook(view, vm), Err(NotProtected::Unconfirmed { .. })).then(|| {
+        Stranding::Down(format!(
+            "host {name} fell silent before its keeper guarded it; if the machine is off, run 'berth host confirm-dead {name}'"
+        ))
+    })
+}
+
+fn loss_of_pool(view: &Cluster, vm: &Vm, host: &Host) -> Option<Stranding> {
+    let (pool, _) = view.lost_pool_of(vm)?;
+    let is_elsewhere =
+        view.hosts.values().any(|other| other.liveness == Liveness::Alive && view.pool_space(pool, other).is_ok());
+    let can_leave = view.handles_outages() && view.can_give_up(vm);
+    let outlook = match crate::leader::wait_for_pool(view, vm) {
+        _ if !is_elsewhere => "nor can any other host".into(),
+        _ if !can_leave && view.active_migration(vm.uid()).is_some() => {
+            "its migration may still save the guest, and ends first; see 'berth migration list'".into()
+        }
+        _ if !can_leave => "it cannot leave by itself now".into(),
+        Ok(wait) => format!("it leaves after {} s, if it fits on another host", wait.0 / 1000),
+        Err(reason) => reason.into(),
+    };
+    Some(Stranding::WithoutPool(format!("host {} cannot use pool {}; {outlook}", host.meta.name, pool.meta.name)))
 }
 
 /// What keeps a VM that has a host from working.
@@ -98,17 +135,6 @@ fn trouble_of(view: &Cluster, vm: &Vm) -> Option<Stranding> {
             Some(FenceDelay::MayBeBooting | FenceDelay::NoPlace | FenceDelay::StillCounting) | None => return None,
         };
         return Some(Stranding::Down(format!("host {name} is silent, and {wait}")));
-    }
-    if let Some((pool, _)) = view.lost_pool_of(vm) {
-        let is_elsewhere =
-            view.hosts.values().any(|other| other.liveness == Liveness::Alive && view.pool_space(pool, other).is_ok());
-        let outlook = match crate::leader::wait_for_pool(view, vm) {
-            _ if !is_elsewhere => "nor can any other host".into(),
-            _ if !view.handles_outages() || !view.can_give_up(vm) => "it cannot leave by itself now".into(),
-            Ok(wait) => format!("it leaves after {} s, if it fits on another host", wait.0 / 1000),
-            Err(reason) => reason.into(),
-        };
-        return Some(Stranding::Down(format!("host {name} cannot use pool {}; {outlook}", pool.meta.name)));
     }
     let is_troubled =
         matches!(phase_of(view, vm), VmPhase::Failing | VmPhase::Paused | VmPhase::Unknown | VmPhase::Starting);

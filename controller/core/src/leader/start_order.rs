@@ -169,12 +169,16 @@ impl StartsAndStops {
                 heard_for >= TRUST_REPORTS_AFTER
                     || host.failover.booted_at.is_some_and(|at| time.since(at) <= heard_for)
             };
-            let run =
-                vm.observed.as_ref().filter(|observed| observed.state == DomainState::Running && observed.failures < 2);
+            let run = vm.observed.as_ref().filter(|observed| observed.state == DomainState::Running);
+            let mut is_awaited =
+                || now.0 < self.missing_since.entry(vm.uid()).or_insert(now).0 + boot_time.max(MIN_PATIENCE).0;
             let holds_up = match (living_host(view, vm), run) {
                 (Some(host), _) if vm.hold == Some(Hold::Turn) || !is_current(host) => true,
-                (Some(_), Some(run)) if vm.hold.is_none() => time.distance(run.since) < order.delay,
-                _ => now.0 < self.missing_since.entry(vm.uid()).or_insert(now).0 + boot_time.max(MIN_PATIENCE).0,
+                // One that keeps crashing would begin its delay again and again.
+                (Some(_), Some(run)) if vm.hold.is_none() => {
+                    time.distance(run.since) < order.delay && (run.failures < 2 || is_awaited())
+                }
+                _ => is_awaited(),
             };
             if holds_up {
                 open_rank = open_rank.min(order.rank.into());

@@ -65,6 +65,11 @@ pub(super) async fn get_cluster_status(
     let control = &shared.cluster_handle;
     all.extend(clock_warnings(&view, control.now(), control.clock_state(), &control.wrong_clocks()));
     all.extend(member_warnings);
+    all.extend(view.shutdown().map(|_| v1::Warning {
+        kind: "ShutDown".into(),
+        member: String::new(),
+        message: "the cluster keeps its guests down, and failover is suspended; 'berth cluster start' ends that".into(),
+    }));
     let withheld = berth_control::backups::withheld_pool_warnings(&view);
     all.extend(withheld.map(|message| v1::Warning { kind: "PoolWithheld".into(), member: String::new(), message }));
     all.extend(berth_control::backups::unreported_hosts_warning(&view).map(|message| v1::Warning {

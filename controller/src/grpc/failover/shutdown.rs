@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use berth_model::access::Right;
 use berth_model::ceph::CephStage;
+use berth_model::host::Liveness;
 use berth_model::{Millis, Timestamp};
 use berth_proto::v1;
 use berth_proto::v1::peer_service_client::PeerServiceClient;
@@ -54,7 +55,10 @@ fn describe(view: &Cluster, now: Timestamp, request_id: String) -> v1::ShutdownA
     let Some(shutdown) = view.shutdown() else { return answer };
     let health = view.ceph.as_ref().filter(|ceph| ceph.stage > CephStage::Checking).map(|ceph| &ceph.health);
     let lacks_flag = health.is_some_and(|health| !health.findings.iter().any(|finding| finding.contains("noout")));
-    let waits_for = if lacks_flag {
+    let mut hosts = view.vms_against_shutdown().filter_map(|vm| view.hosts.get(&vm.assignment.as_ref()?.host));
+    let waits_for = if let Some(silent) = hosts.find(|host| host.liveness != Liveness::Alive) {
+        &format!("host {} is silent", silent.meta.name)
+    } else if lacks_flag {
         "Ceph has not set the flag noout"
     } else if view.hosts.values().any(|host| berth_control::failover::hosts::may_be_armed(view, host)) {
         "keepers are still armed"

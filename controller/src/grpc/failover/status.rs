@@ -100,7 +100,7 @@ fn with_details(stranding: &Stranding) -> String {
     let details = match stranding {
         Stranding::NotProtected(cause) => vec![cause.remedy()],
         Stranding::NoHost(refusals) => refusals.iter().map(|(host, refusal)| format!("{host} {refusal}")).collect(),
-        Stranding::NotFenced(_) | Stranding::NoMajority | Stranding::Down(_) => Vec::new(),
+        Stranding::NotFenced(_) | Stranding::NoMajority | Stranding::Down(_) | Stranding::WithoutPool(_) => Vec::new(),
     };
     [vec![stranding.to_string()], details].concat().join("; ")
 }

@@ -21,12 +21,12 @@ impl VmContext<'_> {
     pub(super) fn disk_locations(&self, vm: VmUid, action: &str) -> Result<&DiskLocations, Blocker> {
         match self.desired.storage.get(&vm) {
             None => Err(("AwaitsPermission", format!("{action} once a controller has sent where its disks are"))),
-            // No job has the UID of a VM: a restored cluster holds the VM back in this way.
+            // No job has the UID of a VM: the leader holds the VM back in this way.
             Some(VmStorage { job: Some(job), .. }) if *job == vm.0 => Err((
                 "AwaitsPermission",
                 format!(
-                    "{action} when it is certain that it has not migrated since the cluster's backup; see 'berth host list' \
-                     and 'berth host orphans'"
+                    "{action} when the leader allows it: in its turn, or, after a restore of the cluster, when all hosts have \
+                     reported; see 'berth host list' and 'berth host orphans'"
                 ),
             )),
             Some(VmStorage { job: Some(job), .. }) => {

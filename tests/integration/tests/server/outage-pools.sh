@@ -8,3 +8,8 @@ wait_until mount -t nfs -o vers=3,lookupcache=positive 10.0.0.1:/srv/old /mnt/nf
 truncate -s 7G lvm.img
 vgcreate group "$(losetup --find --show lvm.img)"
 lvcreate --type thin-pool --size 6G --name thin group
+# How full the pool is, and a checksum of the part of its volume that has data.
+thin_content() {
+    echo "$(lvs --noheadings --options data_percent group/thin)" \
+        "$(dd if="$(echo /dev/group/berth-*)" bs=1M skip=999 count=22 iflag=direct 2> /dev/null | cksum || true)"
+}

@@ -60,21 +60,36 @@ qemu-img convert -O raw "$disk" records.raw
 expect 'boots that wrote, one after the other' 2 "$(tr -d '\0' < records.raw | cut -d ' ' -f 2 | uniq | wc -l)"
 berth vm stop old --force
 
-step 'a thin volume migrates'
-berth host cordon h2
-berth volume create sparse --size "${thin_gib}GiB" --class thin
-berth vm create thin --image empty "${small[@]}" --volume sparse
-berth host uncordon h2
-volume=$(lvs --noheadings --options lv_path --select "lv_size = ${thin_gib}g" | tr -d ' ')
-head -c 1M /dev/urandom > block
-for _ in $(seq $((thin_gib * 1024 / 500))); do echo block; done | xargs cat | dd of="$volume" bs=1M seek=1000 iflag=fullblock oflag=direct
-used=$(lvs --noheadings --options data_percent group/thin)
-berth vm migrate thin --to h2 --wait-timeout 50m
+# create_thin_vm NAME GIB
+create_thin_vm() {
+    berth host cordon h2
+    berth volume create "$1" --size "$2GiB" --class thin
+    berth vm create "$1" --image empty "${small[@]}" --volume "$1"
+    berth host uncordon h2
+    dd if=/dev/urandom of="$(echo /dev/group/berth-*)" bs=1M seek=1000 count=20 iflag=fullblock oflag=direct
+    content=$(thin_content)
+}
+target_has_content() { [ "$(cat /srv/export/content)" = "$content" ]; }
+
+step 'a thin volume begins to migrate into a far smaller pool'
 berth ha disable
+touch /mnt/nfs/migrating
+create_thin_vm large 500
+berth vm migrate large --to h2 --no-wait
+wait_until target_has_content
+berth migration list | grep Copying
+remove_vm large
+berth volume delete large
+wait_until sh -c '! ls /dev/group/berth-*'
+
+step 'a thin volume migrates'
+create_thin_vm whole "$thin_gib"
+berth vm migrate whole --to h2 --wait-timeout "$((thin_gib + 10))m"
+rm /mnt/nfs/content
+wait_until target_has_content
 touch /mnt/nfs/migrated
-wait_until test -s /srv/export/used
-expect 'use of the thin pool' "$used" "$(cat /srv/export/used)"
-echo "figure: both thin pools had$used % in use"
+wait_until test -e /srv/export/done
+echo "figure: use of both thin pools in percent, and checksum of the data:$content"
 
 step 'the cluster shuts down'
 umount --lazy /mnt/nfs /mnt/nfs3
