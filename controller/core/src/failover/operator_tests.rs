@@ -103,8 +103,8 @@ fn vm_that_has_not_come_back_is_listed() {
 fn host_that_dies_during_a_shutdown_needs_its_operator() {
     let (mut world, _) = armed_world();
     world.apply_ok(FailoverCommand::BeginShutdown { within: Millis::seconds(60), is_for_guests_only: true }.into());
-    world.set_liveness(host_uid(1), Liveness::Lost);
     world.apply_ok(FailoverCommand::UpdateGuard { host: host_uid(1) }.into());
+    world.set_liveness(host_uid(1), Liveness::Lost);
     world.apply_ok(FailoverCommand::EndShutdown { since: None }.into());
     world.apply_ok(FailoverCommand::UpdateGuard { host: host_uid(1) }.into());
     let said = stranded(&world, &[]).concat();
