@@ -51,6 +51,16 @@ impl Cluster {
             };
             return Some(format!("{loss} of VM {} of project {}", vm.meta.name, vm.meta.project));
         }
+        // A VM that has switched to its target may still come back to these disks.
+        let mut migrations = self.migrations_under_way_on(host.uid());
+        if let Some(migration) =
+            migrations.find(|migration| migration.source == host.uid() && !migration.disks.is_empty())
+        {
+            return Some(format!(
+                "the disks of the migrating VM {} of project {}",
+                migration.vm_name, migration.meta.project
+            ));
+        }
         if self.ceph.as_ref().is_some_and(|ceph| ceph.member(host.uid()).is_some()) {
             return Some("its part of Ceph".into());
         }
