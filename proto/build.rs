@@ -35,6 +35,7 @@ const PROTO_FILES: &[&str] = &[
     "backup",
     "usage",
     "system",
+    "appliance",
     "update",
     "job",
     "pool",

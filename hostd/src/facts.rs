@@ -56,6 +56,10 @@ pub fn gather(config: &Config, preflight: &Preflight, now: Timestamp) -> Result<
     conditions.extend(ksm::read(root)?.map(|merging| pages_merged_condition(merging.is_running, now)));
     if let Some(slice) = &config.lab_slice {
         conditions.push(shared_machine_condition(slice, now));
+    } else {
+        let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_default();
+        let [name, hosts, resolver] = ["proc/sys/kernel/hostname", "etc/hosts", "etc/resolv.conf"].map(read);
+        conditions.extend(name_known_condition(name.trim(), &hosts, &resolver, now));
     }
     let (devices, problems) = device_classes::prepare(config)?;
     if !devices.is_empty() || !problems.is_empty() {
@@ -171,6 +175,19 @@ fn swap_off_condition(swaps: &[String], is_wanted: bool, since: Timestamp) -> Co
             condition("SwapOff", false, "SwapIsOn", message, since)
         }
     }
+}
+
+/// libvirt looks up the machine's name while a migrating guest is paused. systemd-resolved knows it without DNS.
+fn name_known_condition(name: &str, hosts: &str, resolver: &str, since: Timestamp) -> Option<Condition> {
+    let has_word = |file: &str, wanted: &str| {
+        let lines = file.lines().filter_map(|line| line.split('#').next());
+        lines.flat_map(str::split_whitespace).any(|word| word.eq_ignore_ascii_case(wanted))
+    };
+    let is_known = name.is_empty() || name.contains('.') || has_word(hosts, name) || has_word(resolver, "127.0.0.53");
+    let message = format!(
+        "migrations pause guests for seconds whenever DNS is silent: add {name} to /etc/hosts, and restart berth-hostd"
+    );
+    (!is_known).then(|| condition("NameKnown", false, "NotInHostsFile", message, since))
 }
 
 fn pages_merged_condition(runs: bool, since: Timestamp) -> Condition {
@@ -327,6 +344,15 @@ mod tests {
 
     fn preflight() -> Preflight {
         Preflight { passed: vec![], failure: Some((PreflightStep::Exception, "an internal error".into())) }
+    }
+
+    #[test]
+    fn name_that_needs_dns_is_reported() {
+        let is_reported =
+            |hosts, resolver| name_known_condition("h1", hosts, resolver, Timestamp::from_millis(0)).is_some();
+        assert!(is_reported("10.0.0.10 h10 # h1", "nameserver 10.0.0.53"));
+        assert!(!is_reported("127.0.1.1\th1.example H1", ""));
+        assert!(!is_reported("", "nameserver 127.0.0.53"));
     }
 
     fn find<'a>(facts: &'a Facts, kind: &str) -> &'a Condition {

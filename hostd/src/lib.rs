@@ -44,6 +44,7 @@ pub mod service;
 pub mod start_error;
 mod step_runner;
 pub mod storage;
+mod system_disks;
 mod tap_sync;
 pub mod usage;
 pub mod vnc;

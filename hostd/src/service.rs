@@ -133,6 +133,7 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), Star
         tasks.spawn_endless("networks", program);
         tasks.spawn_endless("services for guests", service.run(stop));
     }
+    tasks.spawn_endless("system disks", crate::system_disks::watch_mirror(handle.clone()));
     tasks.spawn_endless("neighbours", neighbours::watch_neighbours(Arc::clone(&backend), handle.clone()));
     tasks.spawn("clients of Ceph", storage::ceph::note_remaining_clients(Arc::clone(backend.storage())));
     tasks.spawn("disk faults", storage::disk_faults::watch(Arc::clone(backend.storage()), handle.clone()));

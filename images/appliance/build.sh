@@ -33,13 +33,22 @@ if ! diff --recursive --brief mkosi.skeleton cache/skeleton > /dev/null 2>&1; th
     rm -rf cache/skeleton cache/*x86-64.{cache,manifest}
     cp --recursive mkosi.skeleton cache/skeleton
 fi
+# Writes a file $2 whose text $1 the boot loader adds to the kernel command line.
+addon() {
+    ukify build --stub=/usr/lib/systemd/boot/efi/addonx64.efi.stub --cmdline="$1" --output="$2"
+}
+mkdir -p mkosi.extra/usr/lib/berth/serial-ports
+for port in ttyS{0..3},{9600,19200,38400,57600,115200}; do
+    addon "console=$port" "mkosi.extra/usr/lib/berth/serial-ports/$port"
+done
 mkosi --force build
 cd out
 kernel=(berth_*.efi)
 kernel=${kernel[0]}
 medium=${kernel%.efi}.raw
-# This turns the image into the installer: the boot loader adds it to the kernel command line. The installer does not copy it.
-ukify build --stub=/usr/lib/systemd/boot/efi/addonx64.efi.stub --cmdline=berth.install --output=install.addon.efi
+# This turns the image into the installer, which does not copy it.
+installer='console=ttyS0,115200 berth.install'
+addon "$installer" install.addon.efi
 # Partitions begin at these sectors, in the order of mkosi.repart.
 mapfile -t sectors < <(sfdisk --json "$medium" | grep '"start"' | tr -dc '0-9\n')
 esp="$medium@@$((sectors[0] * 512))"
@@ -62,7 +71,7 @@ cp --sparse=always "$medium" berth-medium
 echo berth-medium | cpio --quiet --create --format=newc | zstd --quiet --fast --threads=0 >> netboot/initrd
 cat > netboot/boot.ipxe <<SCRIPT
 #!ipxe
-kernel linux initrd=initrd $(tr -d '\0' < cmdline) berth.install
+kernel linux initrd=initrd $(tr -d '\0' < cmdline) $installer
 initrd initrd
 boot
 SCRIPT

@@ -39,6 +39,8 @@ pub struct CephSpec {
     pub network: Option<IpNet>,
     /// Booked for the daemon of each disk.
     pub disk_memory: Bytes,
+    /// For the copies between disks. None: they use `network`.
+    pub replication_network: Option<IpNet>,
 }
 
 /// How far the setup is. It never goes back.

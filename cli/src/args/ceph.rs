@@ -21,6 +21,9 @@ pub(crate) enum CephVerb {
         /// Subnet of Ceph's traffic, such as 10.0.1.0/24 [default: the addresses of the host daemons]
         #[arg(long, value_name = "SUBNET")]
         network: Option<String>,
+        /// Subnet of the copies between disks [default: that of --network]
+        #[arg(long, value_name = "SUBNET")]
+        replication_network: Option<String>,
         /// Memory to book for each disk, at least 1280MiB [default: 5GiB]
         #[arg(long, value_name = "AMOUNT")]
         disk_memory: Option<Bytes>,

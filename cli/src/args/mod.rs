@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod account;
+pub(crate) mod appliance;
 pub(crate) mod backup;
 pub(crate) mod catalog;
 pub(crate) mod cd;
@@ -281,6 +282,9 @@ pub(crate) enum Command {
     /// Set up Ceph on the hosts, for disks that are stored on three of them
     #[command(subcommand)]
     Ceph(ceph::CephVerb),
+    /// Manage the networks and system disks of machines that run Berth's system image
+    #[command(subcommand)]
+    Appliance(appliance::ApplianceVerb),
     /// Manage disruption budgets, which limit how many VMs of a group move at once
     #[command(subcommand)]
     Budget(drain::BudgetVerb),

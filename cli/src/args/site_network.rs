@@ -44,7 +44,7 @@ impl Settings<v1::BgpPeerSpec> for PeerArgs {
     }
 }
 
-#[derive(Args, Debug)]
+#[derive(Clone, Args, Debug)]
 #[group(id = "nic_options")]
 pub(crate) struct NicOptionArgs {
     /// VLANs whose tagged frames the NIC may send and receive, such as 10,20-29, or none

@@ -44,11 +44,14 @@ pub(super) async fn run(mut session: Session<'_>, verb: CephVerb) -> Result<Exit
     let write_of = |change: &CephChange| plain_write(change.request_id.as_deref(), STATUS_COMMAND.to_owned());
     let (mut ceph, goal, change) = match verb {
         CephVerb::Status => return status(session).await,
-        CephVerb::Init { hosts, pool, failure_domain, network, disk_memory, change } => {
+        CephVerb::Init { hosts, pool, failure_domain, network, replication_network, disk_memory, change } => {
+            super::machine_details::require_if(&mut session, replication_network.is_some(), "a replication network")
+                .await?;
             let spec = v1::CephSpec {
                 pool: pool.unwrap_or_default(),
                 failure_domain: failure_domain.unwrap_or_default(),
                 network: network.unwrap_or_default(),
+                replication_network: replication_network.unwrap_or_default(),
                 disk_memory_bytes: disk_memory.map(|memory| memory.0),
             };
             let (write, kind) = write_of(&change);

@@ -209,7 +209,7 @@ async fn forms_of_hosts_do_what_their_requests_do() {
         };
         "InitCeph" InitCephRequest {
             hosts: ["h1", "h2", "h3"].map(String::from),
-            spec: v1::CephSpec { pool: "fast".into(), failure_domain: "rack".into(), network: "10.0.1.0/24".into(), disk_memory_bytes: Some(1 << 31) }
+            spec: v1::CephSpec { pool: "fast".into(), failure_domain: "rack".into(), network: "10.0.1.0/24".into(), replication_network: "10.0.2.0/24".into(), disk_memory_bytes: Some(1 << 31) }
         };
         "AddCephMonitor" AddCephMonitorRequest { host: "h1" };
         "AddCephDisk" AddCephDiskRequest { host: "h1", device: "/dev/sdb", erase: "/dev/sdb" };

@@ -1,6 +1,7 @@
 //! The commands, one per file, and what they share.
 
 mod account;
+mod appliance;
 mod apply;
 mod audit;
 mod authority;
@@ -249,6 +250,7 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
         Command::Migration(verb) => Box::pin(migration::run(Session::open(global, printer)?, verb)).await,
         Command::Ha(verb) => Box::pin(failover::run(Session::open(global, printer)?, verb)).await,
         Command::Kube(verb) => Box::pin(kube::run(Session::open(global, printer)?, verb)).await,
+        Command::Appliance(verb) => Box::pin(appliance::run(Session::open(global, printer)?, verb)).await,
         Command::Ceph(verb) => Box::pin(ceph::run(Session::open(global, printer)?, verb)).await,
         Command::Budget(verb) => Box::pin(budget::run(Session::open(global, printer)?, verb)).await,
         Command::Update(verb) => Box::pin(update::run(Session::open(global, printer)?, verb)).await,

@@ -75,3 +75,11 @@ pub(super) fn command_in(project: &str, arguments: &str) -> String {
 pub(super) fn qualified_secret(project: &str, secret: String) -> String {
     if secret.contains('/') { secret } else { format!("{project}/{secret}") }
 }
+
+/// Whether a change that was built on what had been read is built again, because the object has changed since. The status of a
+/// running VM does that at any time.
+pub(super) fn is_built_again<T>(answer: &Result<T, Failure>, attempts: &mut u32) -> bool {
+    const MAX_ATTEMPTS: u32 = 10;
+    *attempts += 1;
+    *attempts < MAX_ATTEMPTS && answer.as_ref().is_err_and(|failure| failure.code_text() == Some("BE-2003"))
+}

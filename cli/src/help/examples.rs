@@ -106,6 +106,14 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         &["berth budget create web -l app=web --max-unavailable 1", "berth budget update web --min-available 75%"],
     ),
     (
+        "berth appliance",
+        &[
+            "berth appliance show h1 --settings",
+            "berth appliance configure h1 --file h1.toml",
+            "berth appliance replace-disk h1 /dev/sdb",
+        ],
+    ),
+    (
         "berth ceph",
         &[
             "berth ceph init h1 h2 h3",

@@ -13,7 +13,7 @@ const PROGRAM: &[Group] = &[
     ("Manifests", &["apply", "delete", "edit"]),
     ("Storage", &["image", "volume", "snapshot", "backup", "pool", "storageclass", "ceph", "job"]),
     ("Networks", &["network", "lb", "address"]),
-    ("Hosts and controllers", &["host", "cluster", "update", "capacity", "top", "preflight"]),
+    ("Hosts and controllers", &["host", "cluster", "appliance", "update", "capacity", "top", "preflight"]),
     ("Moving VMs", &["migration", "ha", "budget", "proposals"]),
     (
         "Projects and access",

@@ -32,6 +32,9 @@ pub(crate) fn status(ceph: &CephView, style: Style) -> String {
     let mut rows = vec![("Health", status.health.clone())];
     rows.extend(status.findings.iter().map(|finding| ("Finding", single_line(finding))));
     rows.push(("Pool", pool_state(ceph)));
+    if !ceph.spec.replication_network.is_empty() {
+        rows.push(("Replication", ceph.spec.replication_network.clone()));
+    }
     if status.capacity_bytes > 0 {
         let percent = status.used_bytes / (status.capacity_bytes / 100).max(1);
         rows.push(("Space", format!("{percent}% of {} used, by all copies", data_size(status.capacity_bytes))));

@@ -1,6 +1,7 @@
 //! Views as text for people. All functions are pure. Colour is an argument, and text is clear without it.
 
 pub(crate) mod account;
+pub(crate) mod appliance;
 pub(crate) mod backup;
 pub(crate) mod capacity;
 pub(crate) mod ceph;

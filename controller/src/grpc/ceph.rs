@@ -41,9 +41,16 @@ impl CephService for Service {
     async fn init_ceph(&self, request: Request<v1::InitCephRequest>) -> Answer {
         let (caller, id, v1::InitCephRequest { write, hosts, spec }) =
             caller::parse_write_request("InitCeph", request)?;
-        let v1::CephSpec { pool, failure_domain, network, disk_memory_bytes } = spec.unwrap_or_default();
+        let v1::CephSpec { pool, failure_domain, network, replication_network, disk_memory_bytes } =
+            spec.unwrap_or_default();
         let disk_memory = disk_memory_bytes.map(Bytes);
-        self.change(caller, id, write, CephRequest::Init { hosts, pool, failure_domain, network, disk_memory }).await
+        self.change(
+            caller,
+            id,
+            write,
+            CephRequest::Init { hosts, pool, failure_domain, network, replication_network, disk_memory },
+        )
+        .await
     }
 
     async fn add_ceph_monitor(&self, request: Request<v1::AddCephMonitorRequest>) -> Answer {

@@ -9,6 +9,7 @@
 mod access;
 mod account;
 mod agent;
+mod appliance;
 mod auth;
 mod autoscaler;
 mod backup;
@@ -65,6 +66,7 @@ use berth_proto::autoscaler::cloud_provider_server::CloudProviderServer;
 use berth_proto::v1::access_service_server::AccessServiceServer;
 use berth_proto::v1::account_service_server::AccountServiceServer;
 use berth_proto::v1::agent_service_server::AgentServiceServer;
+use berth_proto::v1::appliance_service_server::ApplianceServiceServer;
 use berth_proto::v1::backup_service_server::BackupServiceServer;
 use berth_proto::v1::browse_service_server::BrowseServiceServer;
 use berth_proto::v1::ceph_service_server::CephServiceServer;
@@ -263,6 +265,7 @@ pub(crate) async fn serve(
         .add_service(guarded!(ClusterServiceServer, cluster::Service(context.clone()), STATUS_ROLES, limit))
         .add_service(guarded!(HistoryServiceServer, history::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(UsageServiceServer, usage::Service(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(ApplianceServiceServer, appliance::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(SystemServiceServer, system::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(UpdateServiceServer, update::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(BackupServiceServer, backup::Service(context.clone()), OPERATOR_ROLES, limit))

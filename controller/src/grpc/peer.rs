@@ -59,6 +59,10 @@ impl PeerService for Service {
         Ok(Response::new(v1::MachinePowerOff {}))
     }
 
+    async fn order_appliance(&self, request: Request<v1::ApplianceOrder>) -> Result<Response<v1::Appliance>, Status> {
+        berth_update::appliance::relay(request.get_ref()).await
+    }
+
     async fn order_update(
         &self,
         request: Request<Streaming<v1::OrderUpdateInput>>,

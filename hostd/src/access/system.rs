@@ -18,6 +18,10 @@ impl HostSystemService for Service {
         Ok(Response::new(orders::describe_system(&self.updates_dir, berth_hostsys::time_since_boot())))
     }
 
+    async fn order_appliance(&self, request: Request<v1::ApplianceOrder>) -> Result<Response<v1::Appliance>, Status> {
+        berth_update::appliance::relay(request.get_ref()).await
+    }
+
     async fn order_update(
         &self,
         request: Request<Streaming<v1::OrderUpdateInput>>,

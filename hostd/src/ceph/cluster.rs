@@ -142,7 +142,8 @@ fn follow_shutdown(status: &Status, waits_for_disks: bool) -> Result<bool> {
 fn create_pool(failure_domain: &str) -> Result<()> {
     let (name, copies) = (Ceph::NAME_IN_CEPH, Ceph::COPIES.to_string());
     ceph(&["osd", "crush", "rule", "create-replicated", name, "default", failure_domain])?;
-    ceph(&["osd", "pool", "create", name, "32", "32", "replicated", name, "--size", &copies])?;
+    // Enough placement groups for the first three disks. With `bulk`, their number follows the disks instead of the data.
+    ceph(&["osd", "pool", "create", name, "128", "128", "replicated", name, "--size", &copies, "--bulk"])?;
     // This writes to the pool, and so proves that it works.
     run("rbd", &["pool", "init", name]).map(drop)
 }

@@ -73,6 +73,15 @@ pub(super) fn check(order: &v1::HostCephOrder, member: &v1::CephMember) -> Resul
     found.with_context(|| format!("{} is on none of the host's interfaces: name Ceph's network", order.host_address))
 }
 
+/// The address for the copies between disks, given the one for everything else.
+pub(super) fn replication_address(order: &v1::HostCephOrder, public: IpAddr) -> Result<IpAddr> {
+    let Some(spec) = order.spec.as_ref().filter(|spec| !spec.replication_network.is_empty()) else { return Ok(public) };
+    let network: IpNet = spec.replication_network.parse()?;
+    ensure!(network.addr().is_ipv4() == public.is_ipv4(), "{network} and {public} must have the same IP version");
+    let found = own_addresses()?.into_iter().find(|address| network.contains(address));
+    found.with_context(|| format!("the host has no address in {network}"))
+}
+
 fn own_addresses() -> Result<Vec<IpAddr>> {
     let addresses = nix::ifaddrs::getifaddrs()?.filter_map(|interface| {
         let address = interface.address?;
@@ -88,7 +97,7 @@ fn monitor_endpoints(address: &str) -> String {
     format!("[v2:{address}:3300,v1:{address}:6789]")
 }
 
-fn config_text(order: &v1::HostCephOrder, member: &v1::CephMember, address: IpAddr) -> String {
+fn config_text(order: &v1::HostCephOrder, member: &v1::CephMember, [address, replication]: [IpAddr; 2]) -> String {
     let spec = order.spec.clone().unwrap_or_default();
     let monitors = order.monitors.values().map(|address| monitor_endpoints(address)).collect::<Vec<_>>().join(" ");
     // Names must be unique among hosts, racks and zones together, and none of Berth's has a dot.
@@ -120,7 +129,7 @@ public_addr = {address}
 
 [osd]
 public_addr = {address}
-cluster_addr = {address}
+cluster_addr = {replication}
 crush_location = root=default{domain} host={host}
 osd_memory_target = {osd_memory}
 "
@@ -136,8 +145,8 @@ fn admin_keyring(order: &v1::HostCephOrder) -> String {
     keyring_entry("client.admin", &order.admin_key, &["mon", "mgr", "osd", "mds"].map(|daemon| (daemon, "allow *")))
 }
 
-pub(super) fn configure(order: &v1::HostCephOrder, member: &v1::CephMember, address: IpAddr) -> Result<()> {
-    write(CONFIG, &config_text(order, member, address), 0o644)?;
+pub(super) fn configure(order: &v1::HostCephOrder, member: &v1::CephMember, addresses: [IpAddr; 2]) -> Result<()> {
+    write(CONFIG, &config_text(order, member, addresses), 0o644)?;
     write(ADMIN_KEYRING, &admin_keyring(order), 0o600)?;
     if fs::read_to_string(ALLOWED_THREADS).is_ok_and(|threads| threads == order.allowed_threads) {
         return Ok(());
@@ -220,10 +229,11 @@ mod tests {
             ..Default::default()
         };
         let member = v1::CephMember { host: "h1".into(), domain: "r2".into(), ..Default::default() };
-        let text = config_text(&order, &member, "fd00::1".parse().unwrap());
+        let text = config_text(&order, &member, ["fd00::1", "fd01::1"].map(|address| address.parse().unwrap()));
         for expected in [
             "mon_host = [v2:[fd00::1]:3300,v1:[fd00::1]:6789]",
             "ms_bind_ipv4 = false",
+            "cluster_addr = fd01::1",
             "crush_location = root=default rack=rack.r2 host=h1",
             "osd_memory_target = 4294967296",
         ] {

@@ -84,11 +84,12 @@ fn execute(order: &v1::HostCephOrder, report: &mut v1::HostCephReport) -> Result
         return Ok(());
     }
     let address = member::check(order, member)?;
+    let replication = member::replication_address(order, address)?;
     report.address = address.to_string();
     if order.stage() == v1::CephStage::Checking {
         return Ok(());
     }
-    member::configure(order, member, address)?;
+    member::configure(order, member, [address, replication])?;
     // A failure of one part must not hide the others.
     let monitor = if member.monitor { member::start_monitor_and_manager(order, &member.host) } else { Ok(()) };
     osd::execute(order, report);

@@ -135,7 +135,7 @@ fn extract(archive: &Path, member: &str, to: &Path) -> Result<String> {
 
 /// Replaces a file in one step, by one that all may read. The directory may belong to a daemon's user, so an existing file or
 /// link is never written to.
-pub(crate) fn replace(path: &Path, mut content: impl io::Read) -> io::Result<()> {
+pub fn replace(path: &Path, mut content: impl io::Read) -> io::Result<()> {
     let directory = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
     let mut new = tempfile::NamedTempFile::new_in(directory)?;
     io::copy(&mut content, new.as_file_mut())?;

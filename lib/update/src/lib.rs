@@ -2,6 +2,7 @@
 //!
 //! The daemons receive an update, the program of the system image installs it, and the command line sends it.
 
+pub mod appliance;
 pub mod command;
 pub mod file;
 pub mod index;

@@ -22,6 +22,8 @@ pub struct CephSpecView {
     pub failure_domain: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub network: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub replication_network: String,
     pub disk_memory_bytes: u64,
 }
 
@@ -78,7 +80,8 @@ impl From<v1::CephDisk> for CephDiskView {
 
 impl From<v1::Ceph> for CephView {
     fn from(v1::Ceph { meta, spec, stage, health, members, disks, missing_domains }: v1::Ceph) -> Self {
-        let v1::CephSpec { pool, failure_domain, network, disk_memory_bytes } = spec.unwrap_or_default();
+        let v1::CephSpec { pool, failure_domain, network, replication_network, disk_memory_bytes } =
+            spec.unwrap_or_default();
         let v1::CephHealth { level, findings, quorum, osds_up: _, capacity_bytes, used_bytes } =
             health.unwrap_or_default();
         let to_host = |v1::CephMember { host, domain, monitor, address, memory_bytes, threads, problem }| {
@@ -93,6 +96,7 @@ impl From<v1::Ceph> for CephView {
                 pool,
                 failure_domain,
                 network,
+                replication_network,
                 disk_memory_bytes: disk_memory_bytes.unwrap_or_default(),
             },
             status: CephStatusView {

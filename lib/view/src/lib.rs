@@ -4,6 +4,7 @@
 //! Unlike manifests, responses are read leniently: fields that an older or newer server omits or adds must not hide the rest.
 
 pub mod account;
+pub mod appliance;
 pub mod capacity;
 pub mod ceph;
 pub mod cluster;

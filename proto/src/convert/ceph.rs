@@ -15,11 +15,12 @@ const MAX_LINES: usize = 32;
 const MAX_OSDS: usize = 4096;
 
 impl From<&CephSpec> for v1::CephSpec {
-    fn from(CephSpec { pool, failure_domain, network, disk_memory }: &CephSpec) -> Self {
+    fn from(CephSpec { pool, failure_domain, network, disk_memory, replication_network }: &CephSpec) -> Self {
         Self {
             pool: pool.to_string(),
             failure_domain: failure_domain.name().into(),
             network: text_or_empty(*network),
+            replication_network: text_or_empty(*replication_network),
             disk_memory_bytes: Some(disk_memory.0),
         }
     }

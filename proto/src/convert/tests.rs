@@ -154,6 +154,7 @@ fn reflection_lists_every_service() {
         [
             "AccessService",
             "AccountService",
+            "ApplianceService",
             "AgentService",
             "BackupService",
             "BrowseService",

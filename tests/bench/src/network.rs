@@ -59,8 +59,15 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         hosts[end].set_option(&guests[end], "rate", "none");
     }
     let mut hosts = [3, 4].map(|number| lan.add_host(number));
-    let bridged = compare(&report, "Gbit/s", &on_bridges(&mut hosts)?, |path| gigabits_per_second(path, duration))?;
+    let paths = on_bridges(&mut hosts)?;
+    let bridged = compare(&report, "Gbit/s", &paths, |path| gigabits_per_second(path, duration))?;
     report.metric("tcp_throughput_ratio_vs_plain_bridge", bridged, "ratio", Better::Higher);
+    // Debian does not load that module. Where it is there, each bridge also passes its frames through the filter for IP.
+    let switch_off = || std::fs::write("/proc/sys/net/bridge/bridge-nf-call-iptables", "0").is_ok();
+    if hosts.iter().all(|host| host.namespace.run(switch_off)) {
+        let bridged = compare(&report, "Gbit/s", &paths, |path| gigabits_per_second(path, duration))?;
+        report.metric("tcp_throughput_ratio_vs_plain_bridge_without_br_netfilter", bridged, "ratio", Better::Higher);
+    }
     report.print()
 }
 

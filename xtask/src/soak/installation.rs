@@ -93,6 +93,8 @@ pub(super) fn appliance_phases() -> Vec<Phase> {
         build("1.2", "image appliance --add tests/integration/tests/appliance/broken"),
         tests("network boot and bad answers", "netboot"),
         tests("three machines", "cluster"),
+        tests("changes of the network", "networks"),
+        tests("mirrored system", "mirror"),
         tests("power cuts and updates", "updates"),
         with_slow_clocks(tests("rollouts from release 0.2 on", "rollout")).with("BERTH_RELEASED", released.display()),
         with_slow_clocks(tests("Ceph", "ceph")),

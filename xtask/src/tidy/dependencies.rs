@@ -109,7 +109,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("berth-view", &["berth-model", "berth-pki", "berth-proto"]),
     ("berth-update", &["berth-model", "berth-pki", "berth-proto"]),
-    ("berth-appliance", &["berth-model", "berth-pki", "berth-update"]),
+    ("berth-appliance", &["berth-model", "berth-pki", "berth-proto", "berth-update"]),
     ("berth-lab", &["berth-pki", "berth-proto"]),
     ("berth-linearizability", &["berth-rng"]),
     ("berth-released", &[]),

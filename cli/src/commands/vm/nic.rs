@@ -9,7 +9,7 @@ use super::{disk, get, service_client};
 use crate::args::network::{NicVerb, NicWriteArgs};
 use crate::args::site_network::NicOptionArgs;
 use crate::commands::machine_details::require_if;
-use crate::commands::request::send;
+use crate::commands::request::{is_built_again, send};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::wait;
@@ -89,36 +89,48 @@ async fn change(
 ) -> Result<ExitStatus, Failure> {
     session.require_fresh_reads();
     migration::require_support(&mut session).await?;
-    let VmView { metadata, spec, status, .. } = get(&mut session, name.clone()).await?;
-    let at = match (mac, &status.macs[..]) {
-        (Some(mac), macs) => macs.iter().position(|own| *own == mac.to_string()),
-        (None, [] | [_]) => status.macs.first().map(|_| 0),
-        (None, _) => return Err(Failure::usage(format!("VM {name} has several NICs")).hint("name one with --mac")),
-    };
-    let mut nics = spec.nics;
-    let missing =
-        || Failure::failed(format!("VM {name} has no such NIC")).code("BE-2002").hint("'berth vm show' shows its NICs");
-    let nic = at.and_then(|at| nics.get_mut(at)).ok_or_else(missing)?;
-    nic.options = options.applied_to(nic.options.take()).map_err(Failure::usage)?;
-    require_if(&mut session, nic.options.is_some(), "an option of a NIC").await?;
-    let has_only_options = allowed.is_empty() && disallowed.is_empty();
-    let nothing = if has_only_options { "no option" } else { "no prefix" };
-    let prefixes = &mut nic.prefixes;
-    prefixes.retain(|prefix| !disallowed.contains(prefix));
-    for prefix in allowed {
-        if !prefixes.contains(&prefix) {
-            prefixes.push(prefix);
+    let (has_only_options, mut attempts) = (allowed.is_empty() && disallowed.is_empty(), 0);
+    let (answer, settings) = loop {
+        let VmView { metadata, spec, status, .. } = get(&mut session, name.clone()).await?;
+        let at = match (mac, &status.macs[..]) {
+            (Some(mac), macs) => macs.iter().position(|own| *own == mac.to_string()),
+            (None, [] | [_]) => status.macs.first().map(|_| 0),
+            (None, _) => return Err(Failure::usage(format!("VM {name} has several NICs")).hint("name one with --mac")),
+        };
+        let mut nics = spec.nics;
+        let missing = || {
+            Failure::failed(format!("VM {name} has no such NIC")).code("BE-2002").hint("'berth vm show' shows its NICs")
+        };
+        let nic = at.and_then(|at| nics.get_mut(at)).ok_or_else(missing)?;
+        nic.options = options.clone().applied_to(nic.options.take()).map_err(Failure::usage)?;
+        require_if(&mut session, nic.options.is_some(), "an option of a NIC").await?;
+        let nothing = if has_only_options { "no option" } else { "no prefix" };
+        let prefixes = &mut nic.prefixes;
+        prefixes.retain(|prefix| !disallowed.contains(prefix));
+        for prefix in &allowed {
+            if !prefixes.contains(prefix) {
+                prefixes.push(prefix.clone());
+            }
         }
-    }
-    let settings: Vec<_> = nic.prefixes.iter().cloned().chain(nic.option_texts()).collect();
-    let settings = if settings.is_empty() { nothing.to_owned() } else { settings.join(", ") };
-    let project = session.global.project.clone();
-    let WriteOptions { write, request_kind } =
-        WriteOptions::new(request_id.as_deref(), Some(metadata.uid), None, wait::check_command(&project, &name));
-    let nics = Some(v1::Nics { nics: nics.into_iter().map(Into::into).collect() });
-    let (spec, fields) = (Some(v1::VmSpec { nics, ..v1::VmSpec::default() }), vec!["nics".to_owned()]);
-    let request = v1::UpdateVmRequest { write: Some(write), project, name: name.clone(), spec, fields };
-    let answer = send!(session, &request_kind, service_client, update_vm, request)?;
+        let settings: Vec<_> = nic.prefixes.iter().cloned().chain(nic.option_texts()).collect();
+        let settings = if settings.is_empty() { nothing.to_owned() } else { settings.join(", ") };
+        let project = session.global.project.clone();
+        // A repetition with the same ID reads another revision, and has to send the same request.
+        let revision = request_id.is_none().then_some(metadata.revision);
+        let WriteOptions { write, request_kind } = WriteOptions::new(
+            request_id.as_deref(),
+            Some(metadata.uid),
+            revision,
+            wait::check_command(&project, &name),
+        );
+        let nics = Some(v1::Nics { nics: nics.into_iter().map(Into::into).collect() });
+        let (spec, fields) = (Some(v1::VmSpec { nics, ..v1::VmSpec::default() }), vec!["nics".to_owned()]);
+        let request = v1::UpdateVmRequest { write: Some(write), project, name: name.clone(), spec, fields };
+        let answer = send!(session, &request_kind, service_client, update_vm, request);
+        if !is_built_again(&answer, &mut attempts) {
+            break (answer?, settings);
+        }
+    };
     if has_only_options {
         return Box::pin(disk::wait_for_devices(session, answer, waiting, |_| true, &format!("a NIC with {settings}")))
             .await;

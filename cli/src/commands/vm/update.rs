@@ -200,7 +200,12 @@ async fn keep_hardware_beside_limits(session: &mut Session<'_>, update: &mut Upd
     let limits = HardwareSettings { boot_iops, boot_bandwidth, ..HardwareSettings::default() };
     let is_kept = *given == limits && limits != HardwareSettings::default();
     if is_kept {
-        *given = get(session, update.name.clone()).await?.spec.guest.hardware.unwrap_or_default();
+        let vm = get(session, update.name.clone()).await?;
+        // A repetition with the same ID reads another revision, and has to send the same request.
+        if update.request_id.is_none() {
+            update.expected_revision.get_or_insert(vm.metadata.revision);
+        }
+        *given = vm.spec.guest.hardware.unwrap_or_default();
         given.boot_iops = boot_iops.or(given.boot_iops);
         given.boot_bandwidth = boot_bandwidth.or(given.boot_bandwidth);
     }
@@ -209,39 +214,60 @@ async fn keep_hardware_beside_limits(session: &mut Session<'_>, update: &mut Upd
 
 /// Waits only with `--restart`: 'berth vm explain' and 'berth vm watch' show the effect of other changes.
 pub(in crate::commands) async fn run(mut session: Session<'_>, mut update: Update) -> Result<ExitStatus, Failure> {
-    let keeps_hardware = keep_hardware_beside_limits(&mut session, &mut update).await?;
-    let (spec, fields) = build_spec_update(&update)?;
-    let project = session.global.project.clone();
-    let Update { name, labels, expected_uid, expected_revision, request_id, restart, wait_timeout, .. } = update;
-    match (fields.is_empty(), labels.is_empty()) {
-        (true, true) => return Err(Failure::usage("no change is given").hint("see 'berth vm update --help'")),
-        (true, false) => {
+    let (given, mut attempts) = ((update.placement.hardware.clone(), update.expected_revision), 0);
+    loop {
+        let keeps_hardware = keep_hardware_beside_limits(&mut session, &mut update).await?;
+        let (spec, fields) = build_spec_update(&update)?;
+        if fields.is_empty() {
+            let Update { name, labels, expected_uid, expected_revision, request_id, .. } = update;
+            if labels.is_empty() {
+                return Err(Failure::usage("no change is given").hint("see 'berth vm update --help'"));
+            }
             return label::run(session, Label { name, changes: labels, expected_uid, expected_revision, request_id })
                 .await;
         }
-        // Contradictory labels must fail before the spec is changed.
-        (false, _) => drop(split_changes(labels.clone())?),
+        let result = send_update(&mut session, &update, (spec, fields), keeps_hardware).await;
+        if !keeps_hardware || !crate::commands::request::is_built_again(&result, &mut attempts) {
+            return result;
+        }
+        (update.placement.hardware, update.expected_revision) = given.clone();
     }
-    crate::commands::machine_details::require_for(&mut session, std::iter::once(&spec)).await?;
+}
+
+async fn send_update(
+    session: &mut Session<'_>,
+    update: &Update,
+    (spec, fields): (v1::VmSpec, Vec<String>),
+    keeps_hardware: bool,
+) -> Result<ExitStatus, Failure> {
+    let (project, name, labels) = (session.global.project.clone(), update.name.clone(), update.labels.clone());
+    let Update { ref expected_uid, expected_revision, ref request_id, restart, wait_timeout, .. } = *update;
+    // Contradictory labels must fail before the spec is changed.
+    split_changes(labels.clone())?;
+    crate::commands::machine_details::require_for(session, std::iter::once(&spec)).await?;
     if migration::update_needs_support(&fields) {
-        migration::require_support(&mut session).await?;
+        migration::require_support(session).await?;
     }
-    let WriteOptions { write, request_kind } =
-        WriteOptions::new(request_id.as_deref(), expected_uid, expected_revision, wait::check_command(&project, &name));
+    let WriteOptions { write, request_kind } = WriteOptions::new(
+        request_id.as_deref(),
+        expected_uid.clone(),
+        expected_revision,
+        wait::check_command(&project, &name),
+    );
     let before = if fields.iter().any(|field| FIELDS_OF_SEVERAL_OPTIONS.contains(&field.as_str())) {
-        none_if_rejected(get(&mut session, name.clone()).await)?
+        none_if_rejected(get(session, name.clone()).await)?
     } else {
         None
     };
     let requested = VmSpecView::from(spec.clone());
     let request = v1::UpdateVmRequest { write: Some(write), project, name, spec: Some(spec), fields: fields.clone() };
-    let answer = Box::pin(change_spec(&mut session, &request_kind, request, restart, wait_timeout)).await?;
+    let answer = Box::pin(change_spec(session, &request_kind, request, restart, wait_timeout)).await?;
     let mut vm = VmView::from(require_field(answer.vm, "VM")?);
     if !labels.is_empty() {
         // The API changes labels with a request of their own; the user's preconditions were for the first one.
         let (name, expected_uid) = (vm.metadata.name, Some(vm.metadata.uid));
         let label = Label { name, changes: labels, expected_uid, expected_revision: None, request_id: None };
-        let relabelled = label::change_labels(&mut session, label).await;
+        let relabelled = label::change_labels(session, label).await;
         vm = relabelled.map_err(|failure| failure.note("everything but the labels was changed"))?;
     }
     let mut resets = before.map(|before| unnamed_changes(&requested, &before.spec, &vm.spec)).unwrap_or_default();

@@ -24,10 +24,26 @@ const MAX_DEVICE_BYTES: usize = 255;
 /// A request about Ceph; not validated. Empty texts mean the defaults.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CephRequest {
-    Init { hosts: Vec<String>, pool: String, failure_domain: String, network: String, disk_memory: Option<Bytes> },
-    AddMonitor { host: String },
-    AddDisk { host: String, device: String, erase: String },
-    RemoveDisk { host: String, disk: String },
+    Init {
+        hosts: Vec<String>,
+        pool: String,
+        failure_domain: String,
+        network: String,
+        replication_network: String,
+        disk_memory: Option<Bytes>,
+    },
+    AddMonitor {
+        host: String,
+    },
+    AddDisk {
+        host: String,
+        device: String,
+        erase: String,
+    },
+    RemoveDisk {
+        host: String,
+        disk: String,
+    },
 }
 
 fn invalid(message: impl Into<String>) -> Error {
@@ -45,8 +61,8 @@ pub(crate) fn change_ceph(
     let (uid, expect) = (Uid::from_bits(random()), precondition(view, target)?);
     let mut bodies = Vec::new();
     let command = match request {
-        CephRequest::Init { hosts, pool, failure_domain, network, disk_memory } => {
-            let spec = parse_spec(pool, failure_domain, network, *disk_memory)?;
+        CephRequest::Init { hosts, pool, failure_domain, network, replication_network, disk_memory } => {
+            let spec = parse_spec(pool, failure_domain, [network, replication_network], *disk_memory)?;
             if ![3, 5].contains(&hosts.len()) || hosts.iter().collect::<BTreeSet<_>>().len() < hosts.len() {
                 return Err(invalid("hosts: name three or five different hosts for the monitors"));
             }
@@ -67,7 +83,12 @@ pub(crate) fn change_ceph(
             if may_erase && erase != device {
                 return Err(invalid(format!("erase: must name the same disk again, {device}")));
             }
-            CephCommand::AddDisk { uid, host: host_uid(view, host)?, device: device.clone(), may_erase, expect }
+            let uses_two_networks = view.ceph.as_ref().is_some_and(|ceph| ceph.spec.replication_network.is_some());
+            let owner = host_uid(view, host)?;
+            if uses_two_networks && view.hosts.get(&owner).is_some_and(|host| !host.inventory.has_release_0_4()) {
+                return Err(invalid(format!("host: {host} needs a newer release for the replication network")));
+            }
+            CephCommand::AddDisk { uid, host: owner, device: device.clone(), may_erase, expect }
         }
         CephRequest::RemoveDisk { host, disk } => CephCommand::RemoveDisk { uid: find_disk(view, host, disk)?, expect },
     };
@@ -87,11 +108,16 @@ fn host_uid(view: &Cluster, name: &str) -> Result<HostUid, Error> {
     Ok(find_host(view, &HostTarget { name: name.into(), ..HostTarget::default() })?.uid())
 }
 
-fn parse_spec(pool: &str, domain: &str, network: &str, disk_memory: Option<Bytes>) -> Result<CephSpec, Error> {
+fn parse_spec(
+    pool: &str,
+    domain: &str,
+    [network, replication]: [&str; 2],
+    disk_memory: Option<Bytes>,
+) -> Result<CephSpec, Error> {
     let domain = if domain.is_empty() { "host" } else { domain };
     let failure_domain = FailureDomain::ALL.into_iter().find(|known| known.name().eq_ignore_ascii_case(domain));
-    let network = (!network.is_empty()).then(|| network.parse::<IpNet>()).transpose();
-    let network = network.map_err(|_| invalid("network: must be a subnet, such as 10.0.1.0/24"))?;
+    let (network, replication_network) =
+        (parse_subnet("network", network)?, parse_subnet("replication_network", replication)?);
     let disk_memory = disk_memory.unwrap_or(DEFAULT_DISK_MEMORY);
     if !(MIN_DISK_MEMORY..=MAX_DISK_MEMORY).contains(&disk_memory) {
         return Err(invalid(format!("disk_memory: {disk_memory} is not from {MIN_DISK_MEMORY} to {MAX_DISK_MEMORY}")));
@@ -99,9 +125,18 @@ fn parse_spec(pool: &str, domain: &str, network: &str, disk_memory: Option<Bytes
     Ok(CephSpec {
         pool: parse_name("pool", if pool.is_empty() { "ceph" } else { pool })?,
         failure_domain: failure_domain.ok_or_else(|| invalid("failure_domain: must be host, rack or zone"))?,
-        network: network.as_ref().map(IpNet::trunc),
+        network,
+        replication_network,
         disk_memory,
     })
+}
+
+fn parse_subnet(field: &str, text: &str) -> Result<Option<IpNet>, Error> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let subnet: IpNet = text.parse().map_err(|_| invalid(format!("{field}: must be a subnet, such as 10.0.1.0/24")))?;
+    Ok(Some(subnet.trunc()))
 }
 
 fn check_device(device: &str) -> Result<(), Error> {

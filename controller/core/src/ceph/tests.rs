@@ -22,7 +22,14 @@ fn admit(world: &World, request: &CephRequest) -> Result<Vec<Body>, Error> {
 
 fn init(hosts: &str, network: &str) -> CephRequest {
     let (hosts, network) = (hosts.split(' ').map(String::from).collect(), network.into());
-    CephRequest::Init { hosts, pool: String::new(), failure_domain: String::new(), network, disk_memory: None }
+    CephRequest::Init {
+        hosts,
+        pool: String::new(),
+        failure_domain: String::new(),
+        network,
+        replication_network: String::new(),
+        disk_memory: None,
+    }
 }
 
 #[test]

@@ -10,7 +10,13 @@ use crate::ceph::CephCommand;
 use crate::{Body, Precondition};
 
 pub fn ceph_spec() -> CephSpec {
-    CephSpec { pool: name("ceph"), failure_domain: FailureDomain::Host, network: None, disk_memory: Bytes::gib(5) }
+    CephSpec {
+        pool: name("ceph"),
+        failure_domain: FailureDomain::Host,
+        network: None,
+        replication_network: None,
+        disk_memory: Bytes::gib(5),
+    }
 }
 
 /// With monitors on the hosts 1 to 3.

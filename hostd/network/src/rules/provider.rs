@@ -51,8 +51,14 @@ pub(super) fn add_nic(table: &mut Table, values: &DesiredNetworks, nic: &HostNic
 /// The guest is in a network outside, so only what Berth has assigned can be checked.
 fn sending_rules(nic: &HostNic, addressing: Addressing, accept_trunk: Option<String>) -> Vec<String> {
     let (macs, v4, NicOptions { further_macs, serve_dhcp, .. }) = (list(macs_of(nic)), nic.address.v4, &nic.options);
-    let mut rules =
-        vec![format!("ether saddr != {macs} counter drop"), format!("udp dport {} counter drop", list(TUNNEL_PORTS))];
+    let has_fixed_address = matches!(addressing, Addressing::Range { .. }) && further_macs.is_empty();
+    let source = if has_fixed_address { format!("ip saddr {v4} ") } else { String::new() };
+    let mut rules = vec![
+        format!("ether saddr != {macs} counter drop"),
+        // Most frames, which none of the following rules would drop.
+        format!("ether type ip {source}ip protocol tcp accept"),
+        format!("udp dport {} counter drop", list(TUNNEL_PORTS)),
+    ];
     if let Some(accept) = accept_trunk {
         // A switch that removes the first tag would pass the frame on to the VLAN of the second.
         rules.extend([format!("vlan type {TAGS} counter drop"), accept]);
@@ -72,7 +78,7 @@ fn sending_rules(nic: &HostNic, addressing: Addressing, accept_trunk: Option<Str
     }
     if matches!(addressing, Addressing::Range { .. }) {
         rules.push(format!("udp dport 67 limit rate over {DHCP_RATE_LIMIT} counter drop"));
-        if further_macs.is_empty() {
+        if has_fixed_address {
             rules.extend([
                 format!("arp saddr ip != {{ 0.0.0.0, {v4} }} counter drop"),
                 "ip saddr 0.0.0.0 udp sport 68 udp dport 67 accept".to_owned(),

@@ -136,6 +136,11 @@ fn limits_come_and_go_while_a_guest_runs() {
     let mut stream = connect(&guest.namespace, (address(99), 7));
     for (rate, queues) in [("10Mbit", 2), ("20Mbit", 2), ("none", 0)] {
         host.set_option(&guest, "rate", rate);
+        // As libvirt does when it gives the tap to a guest.
+        let links = host.namespace.command("ip -brief link");
+        for tap in links.split([' ', '@', '\n']).filter(|word| word.starts_with("bt-")) {
+            host.namespace.command(&format!("tc qdisc replace dev {tap} root noqueue"));
+        }
         assert_echoes(&mut stream);
         let shown = host.namespace.command("tc qdisc");
         assert_eq!(["tbf", rate].map(|word| shown.matches(word).count()), [queues; 2], "{shown}");

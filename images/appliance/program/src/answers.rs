@@ -4,14 +4,15 @@
 //! machine's network interfaces adds to them or replaces them.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use berth_model::Name;
 use berth_model::network::MacAddress;
 use berth_pki::Token;
-use ipnet::IpNet;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::settings::{Network, Settings};
 
 /// What the machine does in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -45,6 +46,8 @@ pub struct Answers {
     /// Path of the disk to install on, or `auto` for the only one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk: Option<String>,
+    /// Path of a second disk, which gets a copy of everything.
+    pub mirror: Option<String>,
     /// Whether the disk may be overwritten although it contains something.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub erase: Option<bool>,
@@ -55,36 +58,15 @@ pub struct Answers {
     /// Public keys of people who may log in as root with SSH. Without any, SSH is off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ssh_keys: Option<Vec<String>>,
+    pub time_servers: Option<Vec<String>>,
+    pub serial_port: Option<String>,
     pub network: Network,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub networks: BTreeMap<Name, Network>,
     pub cluster: Cluster,
     /// Settings of single machines, by the MAC address of one of their interfaces.
     #[serde(rename = "machine", skip_serializing_if = "BTreeMap::is_empty")]
     pub machines: BTreeMap<String, Answers>,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Network {
-    /// `dhcp`, or an address with its prefix length, such as `10.0.0.11/24`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub address: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub gateway: Option<IpAddr>,
-    /// Addresses of the DNS servers that the machine uses.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub dns: Option<Vec<IpAddr>>,
-    /// Interface, by name or MAC address. Default: the only one that has a connection.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub interface: Option<String>,
-    /// Interfaces to bond, by name or MAC address.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub bond: Option<Vec<String>>,
-    /// Mode of the bond, as systemd-networkd calls it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub bond_mode: Option<String>,
-    /// VLAN on the interface or bond.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub vlan: Option<u16>,
 }
 
 /// The cluster that the machine creates or joins: one of `new`, `files` and `token`.
@@ -119,9 +101,7 @@ impl Answers {
     /// # Errors
     /// Says which setting is unknown or wrong, and where.
     pub fn parse(file: &[u8], macs: &[MacAddress]) -> Result<Self> {
-        let text = berth_text::decode(file)?;
-        let mut general: Self = toml::from_str(&text)
-            .map_err(|error| anyhow::Error::msg(berth_text::hints::explain_parse_error(&error.to_string(), &text)))?;
+        let mut general: Self = parse_toml(file)?;
         let mut own = Self::default();
         for (address, section) in std::mem::take(&mut general.machines) {
             let mac = parse_mac(&address).with_context(|| format!("[machine.{address:?}] is not a MAC address"))?;
@@ -138,7 +118,11 @@ impl Answers {
 
     /// These settings, replaced by those of `other` where it has any.
     fn with(self, other: Self) -> Self {
-        let (network, cluster) = (self.network, self.cluster);
+        let (mut networks, cluster) = (self.networks, self.cluster);
+        for (name, network) in other.networks {
+            let general = networks.remove(&name).unwrap_or_default();
+            networks.insert(name, general.with(network));
+        }
         let replaces_cluster = other.cluster != Cluster::default();
         Self {
             disk: other.disk.or(self.disk),
@@ -146,18 +130,19 @@ impl Answers {
             role: other.role.or(self.role),
             name: other.name.or(self.name),
             ssh_keys: other.ssh_keys.or(self.ssh_keys),
-            network: Network {
-                address: other.network.address.or(network.address),
-                gateway: other.network.gateway.or(network.gateway),
-                dns: other.network.dns.or(network.dns),
-                interface: other.network.interface.or(network.interface),
-                bond: other.network.bond.or(network.bond),
-                bond_mode: other.network.bond_mode.or(network.bond_mode),
-                vlan: other.network.vlan.or(network.vlan),
-            },
+            mirror: other.mirror.or(self.mirror),
+            time_servers: other.time_servers.or(self.time_servers),
+            serial_port: other.serial_port.or(self.serial_port),
+            network: self.network.with(other.network),
+            networks,
             cluster: if replaces_cluster { other.cluster } else { cluster },
             machines: BTreeMap::new(),
         }
+    }
+
+    pub(crate) fn settings(&self) -> Settings {
+        let Self { time_servers, serial_port, network, networks, .. } = self.clone();
+        Settings { time_servers, serial_port, network, networks }
     }
 
     /// The lines for the file of that name.
@@ -169,7 +154,7 @@ impl Answers {
 
     /// Checks the settings that are there.
     pub fn check(&self) -> Result<()> {
-        self.network.check()?;
+        self.settings().check()?;
         self.cluster.check()?;
         self.authorized_keys()?;
         if let (Some(Membership::New), Some(MachineRole::Host)) = (self.cluster.membership(), self.role) {
@@ -181,50 +166,6 @@ impl Answers {
         Ok(())
     }
 }
-
-impl Network {
-    /// The static address; `None` with DHCP.
-    pub fn static_address(&self) -> Result<Option<IpNet>> {
-        match self.address.as_deref() {
-            None => Ok(None),
-            Some(text) if text.eq_ignore_ascii_case("dhcp") => Ok(None),
-            Some(text) => {
-                let address = text.parse().with_context(|| {
-                    format!("network.address: {text:?} is neither \"dhcp\" nor an address such as \"10.0.0.11/24\"")
-                })?;
-                Ok(Some(address))
-            }
-        }
-    }
-
-    fn check(&self) -> Result<()> {
-        self.static_address()?;
-        let interfaces = self.interface.iter().chain(self.bond.iter().flatten());
-        for interface in interfaces {
-            let is_name = interface.len() <= 15
-                && interface.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter));
-            let is_valid = !interface.is_empty() && (is_name || parse_mac(interface).is_ok());
-            ensure!(is_valid, "network: {interface:?} is neither the name nor the MAC address of an interface");
-        }
-        ensure!(
-            self.interface.is_none() || self.bond.is_none(),
-            "network: set either interface or bond, which lists the interfaces itself"
-        );
-        ensure!(self.bond.as_ref().is_none_or(|bond| !bond.is_empty()), "network.bond: list at least one interface");
-        if let Some(mode) = &self.bond_mode {
-            let is_known = BOND_MODES.contains(&mode.as_str());
-            ensure!(is_known, "network.bond_mode: {mode:?} is none of {}", BOND_MODES.join(", "));
-        }
-        ensure!(
-            self.vlan.is_none_or(|vlan| (1..=4094).contains(&vlan)),
-            "network.vlan: VLANs have numbers from 1 to 4094"
-        );
-        Ok(())
-    }
-}
-
-const BOND_MODES: [&str; 7] =
-    ["active-backup", "802.3ad", "balance-rr", "balance-xor", "broadcast", "balance-tlb", "balance-alb"];
 
 impl Cluster {
     pub fn membership(&self) -> Option<Membership<'_>> {
@@ -260,6 +201,12 @@ impl Cluster {
     }
 }
 
+pub(crate) fn parse_toml<T: DeserializeOwned>(file: &[u8]) -> Result<T> {
+    let text = berth_text::decode(file)?;
+    toml::from_str(&text)
+        .map_err(|error| anyhow::Error::msg(berth_text::hints::explain_parse_error(&error.to_string(), &text)))
+}
+
 /// Parses a MAC address as firmware, labels and switches show it.
 pub fn parse_mac(text: &str) -> Result<MacAddress> {
     let digits: String = text.chars().filter(|letter| !":-. ".contains(*letter)).collect();
@@ -278,12 +225,16 @@ mod tests {
         [network]
         address = "dhcp"
         vlan = 7
+        [networks.fast]
+        vlan = 8
+        migration = true
         [cluster]
         files = "cluster"
         [machine."52-54-00-AA-00-01"]
         name = "c1"
         role = "both"
         network.address = "10.0.0.1/24"
+        networks.fast.address = "10.1.0.1/24"
     "#;
 
     fn mac(last: u8) -> MacAddress {
@@ -294,8 +245,9 @@ mod tests {
     fn section_of_machine_replaces_general_settings() {
         let own = Answers::parse(FILE.as_bytes(), &[mac(9), mac(1)]).unwrap();
         assert_eq!((own.role, own.name.as_ref().map(Name::as_str)), (Some(MachineRole::Both), Some("c1")));
-        assert_eq!(own.network.static_address().unwrap().unwrap().to_string(), "10.0.0.1/24");
+        assert_eq!(own.network.static_address().unwrap().to_string(), "10.0.0.1/24");
         assert_eq!((own.network.vlan, own.cluster.membership()), (Some(7), Some(Membership::Files("cluster"))));
+        assert_eq!(own.settings().migration_address(), "10.1.0.1".parse().ok());
         let other = Answers::parse(FILE.replace('\n', "\r\n").as_bytes(), &[mac(2)]).unwrap();
         assert_eq!((other.role, other.name), (Some(MachineRole::Host), None));
         let text = toml::to_string(&own).unwrap();

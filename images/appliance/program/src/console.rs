@@ -1,10 +1,14 @@
 //! All consoles of the machine at once: people may sit at a screen, a serial line or a BMC.
 
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 
 use anyhow::{Context as _, Result};
+use berth_update::command;
+
+use crate::settings::Settings;
 
 /// Names of the kernel's consoles.
 const ACTIVE_CONSOLES: &str = "/sys/class/tty/console/active";
@@ -18,7 +22,8 @@ pub(crate) trait Dialogue {
 
 #[derive(Debug)]
 pub(crate) struct Consoles {
-    outputs: Vec<File>,
+    outputs: BTreeMap<String, File>,
+    sender: Sender<String>,
     lines: Receiver<String>,
 }
 
@@ -26,31 +31,40 @@ impl Consoles {
     pub(crate) fn open() -> Result<Self> {
         let names = std::fs::read_to_string(ACTIVE_CONSOLES).context("cannot find the consoles")?;
         let (sender, lines) = channel();
-        let mut outputs = Vec::new();
+        let mut consoles = Self { outputs: BTreeMap::new(), sender, lines };
         for name in names.split_whitespace() {
             // tty0 is the terminal that is shown at the moment, which cannot be read from.
-            let name = if name == "tty0" { "tty1" } else { name };
-            let Ok(console) = OpenOptions::new().read(true).write(true).open(format!("/dev/{name}")) else { continue };
-            if let Ok(input) = console.try_clone() {
-                let sender = sender.clone();
-                // A console without hardware fails at the first read, which ends the thread.
-                std::thread::spawn(move || {
-                    for line in BufReader::new(input).lines().map_while(Result::ok) {
-                        if sender.send(line).is_err() {
-                            break;
-                        }
-                    }
-                });
-            }
-            outputs.push(console);
+            consoles.add(if name == "tty0" { "tty1" } else { name });
         }
-        Ok(Self { outputs, lines })
+        Ok(consoles)
+    }
+
+    /// Does nothing if the machine lacks that port.
+    pub(crate) fn add_serial_port(&mut self, settings: &Settings) {
+        if let Ok((port, speed)) = settings.serial_port_and_speed()
+            && command::output("stty", &["--file", &format!("/dev/{port}"), speed, "clocal"]).is_ok()
+            && !self.outputs.contains_key(port)
+        {
+            self.add(port);
+        }
+    }
+
+    fn add(&mut self, name: &str) {
+        let Ok(console) = OpenOptions::new().read(true).write(true).open(format!("/dev/{name}")) else { return };
+        if let Ok(input) = console.try_clone() {
+            let sender = self.sender.clone();
+            // A console without hardware fails at the first read, which ends the thread.
+            std::thread::spawn(move || {
+                BufReader::new(input).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+            });
+        }
+        self.outputs.insert(name.to_owned(), console);
     }
 }
 
 impl Dialogue for Consoles {
     fn print(&mut self, text: &str) {
-        for output in &mut self.outputs {
+        for output in self.outputs.values_mut() {
             // A console that disappeared must not stop the others.
             let _ = output.write_all(text.replace('\n', "\r\n").as_bytes());
         }

@@ -1,5 +1,9 @@
 //! Disks of this machine, and whether one of them can be installed on.
 
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
 use anyhow::{Context as _, Result, bail, ensure};
 use berth_update::command;
 use serde::Deserialize;
@@ -22,6 +26,8 @@ pub(crate) struct Device {
     #[serde(rename = "type")]
     pub kind: String,
     pub size: u64,
+    #[serde(rename = "log-sec")]
+    pub sector_bytes: u32,
     pub ro: bool,
     pub model: Option<String>,
     pub serial: Option<String>,
@@ -38,7 +44,7 @@ struct Listing {
 
 /// All disks except the installer's medium.
 pub(crate) fn list() -> Result<Vec<Device>> {
-    let columns = "PATH,TYPE,SIZE,RO,MODEL,SERIAL,PARTLABEL,FSTYPE,MOUNTPOINTS";
+    let columns = "PATH,TYPE,SIZE,LOG-SEC,RO,MODEL,SERIAL,PARTLABEL,FSTYPE,MOUNTPOINTS";
     parse(&command::output("lsblk", &["--json", "--bytes", "--tree", "--output", columns])?)
 }
 
@@ -51,6 +57,11 @@ fn parse(listing: &str) -> Result<Vec<Device>> {
 impl Device {
     fn has_label(&self, label: &str) -> bool {
         self.partlabel.as_deref() == Some(label) || self.children.iter().any(|child| child.has_label(label))
+    }
+
+    pub(crate) fn contains(&self, device: &Path) -> bool {
+        fs::canonicalize(&self.path).is_ok_and(|own| own == device)
+            || self.children.iter().any(|child| child.contains(device))
     }
 
     fn is_medium(&self) -> bool {
@@ -66,7 +77,7 @@ impl Device {
         if self.has_label(UNFINISHED_LABEL) {
             return None;
         }
-        if self.has_label(DATA_LABEL) {
+        if self.has_label(DATA_LABEL) || self.has_label(crate::mirror::HALF_LABEL) {
             return Some("an installation of Berth".into());
         }
         match (self.children.len(), &self.fstype) {
@@ -75,6 +86,13 @@ impl Device {
             (1, _) => Some("a partition".into()),
             (count, _) => Some(format!("{count} partitions")),
         }
+    }
+
+    /// Looks for data without a signature, such as that of an encrypted disk.
+    pub(crate) fn unknown_content(&self) -> Result<Option<String>> {
+        let mut start = vec![0; 4 << 20];
+        File::open(&self.path)?.read_exact_at(&mut start, 0).with_context(|| format!("cannot read {}", self.path))?;
+        Ok(start.iter().any(|byte| *byte != 0).then(|| "data".to_owned()))
     }
 
     /// One line for people.
@@ -123,11 +141,40 @@ pub(crate) fn choose<'a>(disks: &'a [Device], desired: &str) -> Result<&'a Devic
         };
     }
     // A link such as /dev/disk/by-id/… is resolved; lsblk knows only the device itself.
-    let path = std::fs::canonicalize(desired).map_or_else(|_| desired.to_owned(), |path| path.display().to_string());
+    let path = fs::canonicalize(desired).map_or_else(|_| desired.to_owned(), |path| path.display().to_string());
     disks
         .iter()
         .find(|disk| disk.path == path)
         .with_context(|| format!("there is no disk {desired:?} to install on; this machine has:\n  {}", listed()))
+}
+
+pub(crate) fn partition(disk: &str, number: u8) -> String {
+    let separator = if disk.ends_with(|letter: char| letter.is_ascii_digit()) { "p" } else { "" };
+    format!("{disk}{separator}{number}")
+}
+
+/// Erases a disk, and gives it the partitions of `/usr/lib/berth/LAYOUT.repart.d`.
+pub(crate) fn write_partitions(disk: &str, layout: &str, options: &[&str]) -> Result<()> {
+    let definitions = format!("--definitions=/usr/lib/berth/{layout}.repart.d");
+    // Without a seed of its own, each disk of a machine would get the same UUIDs.
+    let words = ["--dry-run=no", "--empty=force", "--seed=random", &definitions, disk];
+    command::output("systemd-repart", &[&words, options].concat())?;
+    command::output("udevadm", &["settle"]).map(drop)
+}
+
+pub(crate) fn set_label(disk: &str, number: u8, label: &str) -> Result<()> {
+    command::output("sfdisk", &["--lock", "--part-label", disk, &number.to_string(), label])?;
+    command::output("udevadm", &["settle"]).map(drop)
+}
+
+pub(crate) fn with_mounted(partition: &str, work: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    const MOUNT_POINT: &str = "/run/berth-partition";
+    // A process that was killed has left its mount, which would keep that disk in use.
+    _ = command::output("umount", &[MOUNT_POINT]);
+    command::output("mount", &["--mkdir", partition, MOUNT_POINT])?;
+    let result = work(Path::new(MOUNT_POINT));
+    command::output("umount", &[MOUNT_POINT])?;
+    result
 }
 
 #[cfg(test)]

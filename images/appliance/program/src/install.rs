@@ -14,18 +14,19 @@ use serde::Deserialize;
 
 use crate::answers::{Answers, MachineRole, Membership};
 use crate::console::{Consoles, Dialogue};
-use crate::disks::{self, DATA_LABEL, Device, UNFINISHED_LABEL};
+use crate::disks::{self, DATA_LABEL, Device};
 use crate::network::{self, Interface};
-use crate::questions;
 use crate::setup::{ANSWERS_FILE, SETUP_DIR};
+use crate::system_files::{self, Files};
+use crate::{boot_partition, mirror, questions};
 
 /// The answer file, in the partition BERTH of the medium or of a second one.
 const ANSWER_FILE: &str = "berth-install.toml";
 const ANSWER_PARTITIONS: [&str; 2] = ["/dev/disk/by-label/BERTH", "/dev/disk/by-partlabel/BERTH"];
 const MEDIUM_ESP: &str = "/dev/disk/by-partlabel/berth-installer-esp";
 const WORK_DIR: &str = "/run/berth-installer";
-/// Partitions of the installed system.
-const PARTITION_DEFINITIONS: &str = "/usr/lib/berth/install.repart.d";
+/// For the first answer of a time server.
+const CLOCK_SECONDS: &str = "20";
 /// Directory of the data partition with the machine's own files for `/etc`.
 const ETC_DIR: &str = "lib/etc/upper";
 
@@ -48,23 +49,33 @@ pub fn run() -> Result<()> {
 struct Plan {
     answers: Answers,
     disk: Device,
-    network: Vec<(String, String)>,
+    second_disk: Option<Device>,
+    files: Files,
     /// Directory with the files of a new cluster.
     cluster_files: Option<PathBuf>,
 }
 
-fn install(dialogue: &mut dyn Dialogue) -> Result<()> {
+impl Plan {
+    fn disk_paths(&self) -> Vec<String> {
+        [&self.disk].into_iter().chain(&self.second_disk).map(|disk| disk.path.clone()).collect()
+    }
+}
+
+fn install(dialogue: &mut Consoles) -> Result<()> {
     let plan = prepare(dialogue).context("no disk was changed")?;
-    dialogue.print(&format!("Installing on {}. This takes some minutes.\n", plan.disk.path));
+    dialogue.print(&format!("Installing on {}. This takes some minutes.\n", plan.disk_paths().join(" and ")));
     write(&plan).with_context(|| format!("{} is incomplete and must be installed again", plan.disk.path))?;
-    if let Err(error) = add_boot_entry(&plan.disk) {
+    if let Err(error) = boot_partition::set_boot_entries(&plan.disk_paths()) {
         dialogue.print(&format!("Choose this disk in the firmware's boot menu: {error:#}\n"));
     }
     dialogue.print("Installed. Remove the installation medium; this machine restarts.\n");
     command::output("systemctl", &["reboot", "--no-block"]).map(drop)
 }
 
-fn prepare(dialogue: &mut dyn Dialogue) -> Result<Plan> {
+fn prepare(dialogue: &mut Consoles) -> Result<Plan> {
+    // Undoes an earlier try.
+    use_files(&Files::new())?;
+    mirror::stop()?;
     // Disks and network interfaces appear some time after the start.
     command::output("udevadm", &["settle"])?;
     let (file, dir) = read_answers()?;
@@ -74,6 +85,9 @@ fn prepare(dialogue: &mut dyn Dialogue) -> Result<Plan> {
         Some((name, bytes)) => Answers::parse(bytes, &macs).with_context(|| format!("error in {name}"))?,
         None => Answers::default(),
     };
+    if answers.serial_port.is_some() {
+        dialogue.add_serial_port(&answers.settings());
+    }
     let disks = disks::list()?;
     // What the file says is checked before anybody has to answer questions.
     if let Some(desired) = &answers.disk {
@@ -83,7 +97,12 @@ fn prepare(dialogue: &mut dyn Dialogue) -> Result<Plan> {
     answers.check()?;
     let disk = disks::choose(&disks, answers.disk.as_deref().unwrap_or_default())?.clone();
     disk.check(answers.erase.unwrap_or_default())?;
-    let network = network::files(&answers.network, &interfaces)?;
+    let second_disk = answers.mirror.as_ref().map(|path| disks::choose(&disks, path).cloned()).transpose()?;
+    if let Some(second) = &second_disk {
+        mirror::check_pair(&disk, second)?;
+        second.check(answers.erase.unwrap_or_default())?;
+    }
+    let files = system_files::build(&answers.settings(), &interfaces)?;
     let cluster_files = match answers.cluster.membership() {
         Some(Membership::Files(files)) => {
             let dir = dir.context("cluster.files needs an answer file on a medium")?.join(files);
@@ -91,14 +110,14 @@ fn prepare(dialogue: &mut dyn Dialogue) -> Result<Plan> {
             Some(dir)
         }
         Some(Membership::Token { token, controllers }) => {
-            connect(&network, &interfaces)?;
+            connect(&answers, &files, &interfaces)?;
             check_token(&answers, token, controllers, dialogue)?;
             None
         }
         Some(Membership::New) => None,
         None => bail!("the answers name no cluster"),
     };
-    Ok(Plan { answers, disk, network, cluster_files })
+    Ok(Plan { answers, disk, second_disk, files, cluster_files })
 }
 
 /// An answer file: where it comes from, and its content.
@@ -151,13 +170,20 @@ fn check_cluster_files(dir: &Path, answers: &Answers) -> Result<()> {
 }
 
 /// Connects the installer to the network as the installed system will be.
-fn connect(network: &[(String, String)], interfaces: &[Interface]) -> Result<()> {
+fn connect(answers: &Answers, files: &Files, interfaces: &[Interface]) -> Result<()> {
     ensure!(!interfaces.is_empty(), "this machine has no network interface");
-    network::write(Path::new("/run/systemd/network"), network)?;
-    command::output("networkctl", &["reload"])?;
+    use_files(files)?;
     command::output("/usr/lib/systemd/systemd-networkd-wait-online", &["--any", "--timeout=60"])
-        .context("this machine got no connection; check the cable and the network answers")
-        .map(drop)
+        .with_context(|| format!("this machine got no connection; {}", network::diagnose(&answers.network)))?;
+    if answers.time_servers.is_some() {
+        // The check of the token tells whether the clock is good enough without them.
+        _ = command::output("timeout", &[CLOCK_SECONDS, "/usr/lib/systemd/systemd-time-wait-sync"]);
+    }
+    Ok(())
+}
+
+fn use_files(files: &Files) -> Result<()> {
+    system_files::activate(&system_files::replace(Path::new("/run"), files)?, files)
 }
 
 #[derive(Deserialize)]
@@ -186,7 +212,8 @@ fn check_token(answers: &Answers, token: &str, controllers: &[String], dialogue:
         .with_context(|| format!("berth preflight failed: {}", String::from_utf8_lossy(&output.stderr).trim()))?;
     for Finding { check, verdict, found } in findings {
         match (&*check, &*verdict) {
-            ("token" | "controllers" | "clocks", "failed") => bail!("{found}"),
+            ("controllers", "failed") => bail!("{found}; {}", network::diagnose(&answers.network)),
+            ("token" | "clocks", "failed") => bail!("{found}"),
             // The disk of the installer is memory.
             (_, "passed") | ("disk-space" | "disk-sync", _) => {}
             _ => dialogue.print(&format!("{verdict}: {check}: {found}\n")),
@@ -196,7 +223,6 @@ fn check_token(answers: &Answers, token: &str, controllers: &[String], dialogue:
 }
 
 fn write(plan: &Plan) -> Result<()> {
-    let disk = &*plan.disk.path;
     let esp = Path::new("/run/esp");
     if !esp.join("EFI").exists() {
         fs::create_dir_all(esp)?;
@@ -206,36 +232,34 @@ fn write(plan: &Plan) -> Result<()> {
             Err(_) => command::output("mount", &["--read-only", MEDIUM_ESP, "/run/esp"])?,
         };
     }
-    let definitions = format!("--definitions={PARTITION_DEFINITIONS}");
-    command::output("systemd-repart", &["--dry-run=no", "--empty=force", &definitions, disk])?;
-    command::output("udevadm", &["settle"])?;
-    let written = disks::list()?;
-    let partitions = written.iter().filter(|device| device.path == disk).flat_map(|device| &device.children);
-    let data = partitions
-        .filter(|partition| partition.partlabel.as_deref() == Some(UNFINISHED_LABEL))
-        .map(|partition| partition.path.clone())
-        .next()
-        .with_context(|| format!("{disk} has no data partition"))?;
-    let mount = Path::new(WORK_DIR).join("data");
-    fs::create_dir_all(&mount)?;
-    command::output("mount", &[&*data, &*mount.to_string_lossy()])?;
-    let written = write_settings(&mount.join(ETC_DIR), plan);
-    command::output("umount", &[&*mount.to_string_lossy()])?;
-    written?;
-    // From now on, the disk counts as installed.
-    let number: String =
-        data.chars().rev().take_while(char::is_ascii_digit).collect::<Vec<_>>().into_iter().rev().collect();
-    command::output("sfdisk", &["--part-label", disk, &number, DATA_LABEL])?;
+    let (disk, data_number) = if let Some(second) = &plan.second_disk {
+        mirror::create([&plan.disk, second])?;
+        disks::write_partitions(mirror::DEVICE, "install", &["--exclude-partitions=esp"])?;
+        (mirror::DEVICE, 5)
+    } else {
+        disks::write_partitions(&plan.disk.path, "install", &[])?;
+        (&*plan.disk.path, 6)
+    };
+    disks::with_mounted(&disks::partition(disk, data_number), |data| write_settings(&data.join(ETC_DIR), plan))?;
+    for path in plan.disk_paths() {
+        boot_partition::copy(esp, &path, |copy| boot_partition::set_serial_port(copy, &plan.answers.settings()))?;
+    }
+    // From now on, the disks count as installed.
+    disks::set_label(disk, data_number, DATA_LABEL)?;
+    if plan.second_disk.is_some() {
+        mirror::stop()?;
+        plan.disk_paths().iter().try_for_each(|path| disks::set_label(path, 2, mirror::HALF_LABEL))?;
+    }
     command::output("sync", &[]).map(drop)
 }
 
 /// Writes the machine's own files in `/etc`, and what its first start needs.
 fn write_settings(etc: &Path, plan: &Plan) -> Result<()> {
-    let Plan { answers, network, cluster_files, disk: _ } = plan;
+    let Plan { answers, files, cluster_files, .. } = plan;
     fs::create_dir_all(etc)?;
     let name = answers.name.as_ref().map_or("", |name| name.as_str());
     fs::write(etc.join("hostname"), format!("{name}\n"))?;
-    network::write(&etc.join("systemd/network"), network)?;
+    system_files::replace(etc, files)?;
     let keys = answers.authorized_keys()?;
     if !keys.is_empty() {
         fs::create_dir_all(etc.join("ssh"))?;
@@ -267,11 +291,4 @@ fn copy_cluster_files(from: &Path, to: &Path, name: &str) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Makes the firmware start from the disk, even if the medium is still there.
-fn add_boot_entry(disk: &Device) -> Result<()> {
-    let loader = r"\EFI\BOOT\BOOTX64.EFI";
-    let words = ["--create", "--disk", &*disk.path, "--part", "1", "--label", "Berth", "--loader", loader];
-    command::output("efibootmgr", &words).map(drop)
 }

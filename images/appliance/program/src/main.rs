@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use berth_appliance::{install, setup, status};
+use berth_appliance::{boot_partition, install, setup, status, trial};
 use berth_update::install::{Update, check_health};
 use berth_update::publish::Publish;
 use berth_update::{file, orders, received};
@@ -32,6 +32,16 @@ enum Command {
     CheckHealth,
     /// Install updates that the daemons have received, and restart the machine
     InstallReceived,
+    /// Execute an order of the cluster about networks or disks; started by its socket
+    Answer,
+    /// Use the settings of such an order, and undo them unless they are confirmed
+    TrySettings,
+    /// Undo settings that were not confirmed before the machine restarted
+    UndoSettings,
+    /// Mount the boot partition of a mirror, and name the serial port for the next start
+    PrepareBoot,
+    /// Watch a mirrored system, and keep both disks able to start it
+    KeepMirror,
     /// Create an update file from the parts of a version
     CreateUpdate {
         /// Signing key; it is generated if the file does not exist
@@ -55,6 +65,11 @@ impl Command {
             Self::Status => status::run().map(|()| String::new()),
             Self::CheckHealth => check_health().map(|()| String::new()),
             Self::InstallReceived => received::install_all().map(|()| String::new()),
+            Self::Answer => berth_appliance::orders::answer().map(|()| String::new()),
+            Self::TrySettings => trial::run().map(|()| String::new()),
+            Self::UndoSettings => trial::undo_after_restart().map(|()| String::new()),
+            Self::PrepareBoot => boot_partition::prepare().map(|()| String::new()),
+            Self::KeepMirror => boot_partition::keep_mirror().map(|()| String::new()),
             Self::CreateUpdate { key, out, parts } => {
                 let key = file::load_or_generate_key(key)?;
                 if let Some(out) = out {

@@ -1,13 +1,21 @@
-//! The machine's network as configuration files of systemd-networkd.
+//! The ports and addresses that this machine has.
 
-use std::fmt::Write as _;
 use std::fs;
+use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use berth_model::network::MacAddress;
+use berth_update::command;
+use ipnet::IpNet;
+use serde::Deserialize;
 
-use crate::answers::{Network, parse_mac};
+use crate::answers::parse_mac;
+use crate::settings::Network;
+
+/// For a neighbour to answer.
+const PROBE_TIME: Duration = Duration::from_secs(2);
 
 /// A network interface of this machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,80 +35,80 @@ pub(crate) fn interfaces(sysfs: &Path) -> Result<Vec<Interface>> {
             continue;
         }
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let mac = parse_mac(&read("address")).with_context(|| format!("interface {name}"))?;
+        // A bond gives all its ports one address.
+        let own = if path.join("bonding_slave").exists() { "bonding_slave/perm_hwaddr" } else { "address" };
+        let mac = parse_mac(&read(own)).with_context(|| format!("interface {name}"))?;
         interfaces.push(Interface { name, mac, has_carrier: read("carrier") == "1" });
     }
     interfaces.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(interfaces)
 }
 
-/// The files for `/etc/systemd/network`, with their names.
-///
-/// # Errors
-/// If an interface does not exist, or it is not clear which one to use.
-pub(crate) fn files(network: &Network, interfaces: &[Interface]) -> Result<Vec<(String, String)>> {
-    let address = match network.static_address()? {
-        None => "DHCP=yes\n".to_owned(),
-        Some(address) => {
-            let mut text = format!("Address={address}\n");
-            if let Some(gateway) = network.gateway {
-                let _ = writeln!(text, "Gateway={gateway}");
-            }
-            text
-        }
-    };
-    let servers = network.dns.iter().flatten().fold(String::new(), |text, server| format!("{text}DNS={server}\n"));
-    let addressed = address + &servers;
-    let mut files = Vec::new();
-    let mut add = |name: &str, text: String| files.push((name.to_owned(), text));
-    // The lowest layer that carries the address or the VLAN.
-    let link = if let Some(bond) = &network.bond {
-        let mode = network.bond_mode.as_deref().unwrap_or("active-backup");
-        add("10-bond.netdev", format!("[NetDev]\nName=bond0\nKind=bond\n\n[Bond]\nMode={mode}\nMIIMonitorSec=100ms\n"));
-        for member in bond {
-            let mac = find(interfaces, member)?.mac;
-            let name = format!("10-bond-{}.network", mac.to_string().replace(':', ""));
-            add(&name, format!("[Match]\nPermanentMACAddress={mac}\n\n[Network]\nBond=bond0\n"));
-        }
-        "Name=bond0".to_owned()
-    } else if let Some(interface) = &network.interface {
-        format!("PermanentMACAddress={}", find(interfaces, interface)?.mac)
-    } else if network.static_address()?.is_none() && network.vlan.is_none() {
-        // DHCP on whichever interface is connected.
-        "Type=ether\nKind=!*".to_owned()
-    } else {
-        format!("PermanentMACAddress={}", only_connected(interfaces)?.mac)
-    };
-    match network.vlan {
-        None => add("20-machine.network", format!("[Match]\n{link}\n\n[Network]\n{addressed}")),
-        Some(vlan) => {
-            add("20-vlan.netdev", format!("[NetDev]\nName=vlan{vlan}\nKind=vlan\n\n[VLAN]\nId={vlan}\n"));
-            add(
-                "20-machine.network",
-                format!("[Match]\n{link}\n\n[Network]\nVLAN=vlan{vlan}\nLinkLocalAddressing=no\n"),
-            );
-            add("30-vlan.network", format!("[Match]\nName=vlan{vlan}\n\n[Network]\n{addressed}"));
-        }
-    }
-    Ok(files)
+/// Each with its device, other than those of bridges for VMs.
+pub(crate) fn addresses() -> Result<Vec<(String, IpNet)>> {
+    parse_addresses(&command::output("ip", &["-json", "address", "show", "up", "scope", "global"])?)
 }
 
-/// Writes the files for systemd-networkd.
-pub(crate) fn write(dir: &Path, files: &[(String, String)]) -> Result<()> {
-    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-    for (name, text) in files {
-        fs::write(dir.join(name), text).with_context(|| format!("cannot write {name}"))?;
+fn parse_addresses(text: &str) -> Result<Vec<(String, IpNet)>> {
+    // What does not match the filter is an empty object.
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Device {
+        ifname: String,
+        addr_info: Vec<Address>,
     }
-    Ok(())
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Address {
+        local: Option<IpAddr>,
+        prefixlen: u8,
+    }
+    let devices: Vec<Device> = serde_json::from_str(text).context("cannot read the output of ip")?;
+    let mut addresses = Vec::new();
+    for device in devices.iter().filter(|device| !device.ifname.starts_with("berth")) {
+        let own = device.addr_info.iter().filter_map(|address| IpNet::new(address.local?, address.prefixlen).ok());
+        addresses.extend(own.map(|address| (device.ifname.clone(), address)));
+    }
+    Ok(addresses)
 }
 
-fn find<'a>(interfaces: &'a [Interface], desired: &str) -> Result<&'a Interface> {
+/// The most likely reason for which nobody reaches this machine on a network that it has set up.
+pub(crate) fn diagnose(network: &Network) -> String {
+    let ports = interfaces(Path::new("/sys")).unwrap_or_default();
+    let named = network.interface.iter().chain(network.bond.iter().flatten());
+    let used: Vec<_> = named.filter_map(|name| find(&ports, name).ok().cloned()).collect();
+    if !used.is_empty() && used.iter().all(|port| !port.has_carrier) {
+        return format!("there is no link on {}", listed(&used));
+    }
+    let partner = fs::read_to_string("/sys/class/net/bond0/bonding/ad_partner_mac");
+    if partner.is_ok_and(|mac| mac.trim() == "00:00:00:00:00:00") {
+        return "the switch does not answer LACP".into();
+    }
+    let place = network.vlan.map_or_else(|| "without a VLAN".to_owned(), |vlan| format!("in VLAN {vlan}"));
+    let Some(own) = network.static_address() else { return format!("check which address DHCP gives it {place}") };
+    if let Some(gateway) = network.gateway {
+        // Makes the kernel ask for the gateway. The port discards what it gets.
+        _ = UdpSocket::bind((own.addr(), 0)).and_then(|socket| socket.send_to(&[], (gateway, 9)));
+        std::thread::sleep(PROBE_TIME);
+    }
+    let answers = |addresses: String| {
+        command::output("ip", &["neighbour", "show", "to", &addresses]).is_ok_and(|text| text.contains("lladdr"))
+    };
+    match (network.gateway, network.mtu) {
+        _ if !answers(own.trunc().to_string()) => format!("nobody in {} answers {place}", own.trunc()),
+        (Some(gateway), _) if !answers(gateway.to_string()) => format!("the gateway {gateway} does not answer"),
+        (_, Some(mtu)) => format!("its neighbours answer, but a switch may not pass an MTU of {mtu}"),
+        _ => "its neighbours answer".into(),
+    }
+}
+
+pub(crate) fn find<'a>(interfaces: &'a [Interface], desired: &str) -> Result<&'a Interface> {
     let mac = parse_mac(desired).ok();
     let found = interfaces.iter().find(|interface| interface.name == desired || Some(interface.mac) == mac);
     found.with_context(|| format!("there is no interface {desired:?}; this machine has {}", listed(interfaces)))
 }
 
-fn only_connected(interfaces: &[Interface]) -> Result<&Interface> {
+pub(crate) fn only_connected(interfaces: &[Interface]) -> Result<&Interface> {
     let mut connected = interfaces.iter().filter(|interface| interface.has_carrier);
     match (connected.next(), connected.next(), interfaces) {
         (Some(one), None, _) | (None, _, [one]) => Ok(one),
@@ -124,92 +132,26 @@ pub(crate) fn listed(interfaces: &[Interface]) -> String {
 mod tests {
     use super::*;
 
-    fn machine(connected: [bool; 2]) -> Vec<Interface> {
-        let interface = |at: usize| Interface {
-            name: format!("eno{}", at + 1),
-            mac: format!("52:54:00:00:00:0{at}").parse().unwrap(),
-            has_carrier: connected[at],
-        };
-        vec![interface(0), interface(1)]
-    }
-
-    fn text(network: &Network, connected: [bool; 2]) -> String {
-        let files = files(network, &machine(connected)).unwrap();
-        files.iter().fold(String::new(), |all, (name, text)| format!("{all}# {name}\n{text}"))
-    }
-
-    fn fixed(address: &str) -> Network {
-        Network { address: Some(address.into()), ..Network::default() }
+    #[test]
+    fn port_of_a_bond_keeps_its_own_address() {
+        let sysfs = tempfile::tempdir().unwrap();
+        let port = sysfs.path().join("class/net/eno2");
+        fs::create_dir_all(port.join("bonding_slave")).unwrap();
+        for (file, text) in [
+            ("device", ""),
+            ("type", "1"),
+            ("address", "02:00:00:00:00:01"),
+            ("bonding_slave/perm_hwaddr", "02:00:00:00:00:02"),
+        ] {
+            fs::write(port.join(file), text).unwrap();
+        }
+        assert_eq!(listed(&interfaces(sysfs.path()).unwrap()), "eno2 (02:00:00:00:00:02, no cable)");
     }
 
     #[test]
-    fn static_address_is_on_connected_interface() {
-        let network = Network {
-            gateway: Some("10.0.0.254".parse().unwrap()),
-            dns: Some(vec!["10.0.0.53".parse().unwrap()]),
-            ..fixed("10.0.0.1/24")
-        };
-        insta::assert_snapshot!(text(&network, [false, true]), @r"
-        # 20-machine.network
-        [Match]
-        PermanentMACAddress=52:54:00:00:00:01
-
-        [Network]
-        Address=10.0.0.1/24
-        Gateway=10.0.0.254
-        DNS=10.0.0.53
-        ");
-        let ambiguous = files(&network, &machine([true, true])).unwrap_err().to_string();
-        assert!(ambiguous.contains("eno1 (52:54:00:00:00:00, connected)"), "{ambiguous}");
-    }
-
-    #[test]
-    fn vlan_can_be_on_bond() {
-        let bond = Some(vec!["eno1".to_owned(), "52-54-00-00-00-01".to_owned()]);
-        let network = Network { bond, vlan: Some(7), ..fixed("dhcp") };
-        insta::assert_snapshot!(text(&network, [true, true]), @r"
-        # 10-bond.netdev
-        [NetDev]
-        Name=bond0
-        Kind=bond
-
-        [Bond]
-        Mode=active-backup
-        MIIMonitorSec=100ms
-        # 10-bond-525400000000.network
-        [Match]
-        PermanentMACAddress=52:54:00:00:00:00
-
-        [Network]
-        Bond=bond0
-        # 10-bond-525400000001.network
-        [Match]
-        PermanentMACAddress=52:54:00:00:00:01
-
-        [Network]
-        Bond=bond0
-        # 20-vlan.netdev
-        [NetDev]
-        Name=vlan7
-        Kind=vlan
-
-        [VLAN]
-        Id=7
-        # 20-machine.network
-        [Match]
-        Name=bond0
-
-        [Network]
-        VLAN=vlan7
-        LinkLocalAddressing=no
-        # 30-vlan.network
-        [Match]
-        Name=vlan7
-
-        [Network]
-        DHCP=yes
-        ");
-        let missing = Network { interface: Some("eth0".into()), ..fixed("dhcp") };
-        assert!(files(&missing, &machine([true, true])).unwrap_err().to_string().contains("no interface \"eth0\""));
+    fn address_is_not_that_of_a_bridge_for_vms() {
+        let text = r#"[{"ifname":"berth1","addr_info":[{"local":"10.128.0.1"}]},{},{"ifname":"eno1","addr_info":[{}]},
+            {"ifname":"eno2","addr_info":[{"local":"10.0.0.1","prefixlen":24}]}]"#;
+        assert_eq!(parse_addresses(text).unwrap(), [("eno2".into(), "10.0.0.1/24".parse().unwrap())]);
     }
 }

@@ -36,16 +36,28 @@ pub(crate) fn complete(
     dialogue: &mut dyn Dialogue,
 ) -> Result<()> {
     if answers.disk.is_none() {
-        dialogue.print("\nDisks of this machine:\n");
+        dialogue.print("\nDisks of this machine; name two for a mirror:\n");
         for disk in disks {
             dialogue.print(&format!("  {}\n", disk.description()));
         }
-        let disk = ask(dialogue, "Disk to install on", |line| Ok(crate::disks::choose(disks, line)?.clone()))?;
-        if let (Some(content), None) = (disk.content(), answers.erase) {
-            let prompt = format!("{} contains {content}, which will be lost. Type 'erase' to continue", disk.path);
+        let chosen = ask(dialogue, "Disk to install on", |line| {
+            let paths = split_list(line);
+            anyhow::ensure!((1..=2).contains(&paths.len()), "type one path, or two for a mirror");
+            paths.iter().map(|path| crate::disks::choose(disks, path)).collect::<Result<Vec<_>>>()
+        })?;
+        // The answer also applies to a second disk that the file names.
+        let second = answers.mirror.as_ref().map(|path| crate::disks::choose(disks, path)).transpose()?;
+        let second = chosen.get(1).copied().or(second);
+        let used = [chosen[0]]
+            .into_iter()
+            .chain(second)
+            .filter_map(|disk| Some(format!("{} contains {}", disk.path, disk.content()?)));
+        let used = used.collect::<Vec<_>>().join(" and ");
+        if !used.is_empty() && answers.erase.is_none() {
+            let prompt = format!("{used}, which will be lost. Type 'erase' to continue");
             answers.erase = Some(ask(dialogue, &prompt, |line| Ok(line == "erase"))?);
         }
-        answers.disk = Some(disk.path);
+        (answers.disk, answers.mirror) = (Some(chosen[0].path.clone()), second.map(|disk| disk.path.clone()));
     }
     if answers.role.is_none() {
         answers.role = Some(ask(dialogue, "Role of this machine (host, controller or both)", |line| {
@@ -62,10 +74,15 @@ pub(crate) fn complete(
     }
     if answers.network.address.is_none() {
         ask_for_link(answers, interfaces, dialogue)?;
+        dialogue.print("For VMs in the same LAN, add ' on br0' to the address.\n");
         ask(dialogue, "Address (dhcp, or one such as 10.0.0.11/24)", |line| {
-            accept_change(answers, |answers| answers.network.address = Some(line.to_owned()))
+            let mut parts = line.splitn(2, " on ").map(|part| part.trim().to_owned());
+            accept_change(answers, |answers| {
+                answers.network.address = parts.next();
+                answers.network.bridge = parts.next().or_else(|| answers.network.bridge.take());
+            })
         })?;
-        if answers.network.static_address()?.is_some() {
+        if answers.network.static_address().is_some() {
             answers.network.gateway = ask_optional(dialogue, "Gateway (empty for none)")?;
             answers.network.dns = ask_optional(dialogue, "Name server (empty for none)")?.map(|server| vec![server]);
         }
@@ -87,7 +104,8 @@ fn ask_for_link(answers: &mut Answers, interfaces: &[Interface], dialogue: &mut 
                 [one] => chosen.interface = Some(one.clone()),
                 several => chosen.bond = Some(several.to_vec()),
             }
-            network::files(&chosen, interfaces).map(|_| chosen)
+            split_list(line).iter().try_for_each(|name| network::find(interfaces, name).map(drop))?;
+            Ok(chosen)
         })?;
     }
     if answers.network.bond.is_some() && answers.network.bond_mode.is_none() {
@@ -176,8 +194,20 @@ mod tests {
 
     #[test]
     fn missing_answers_are_asked_until_valid() {
-        let typed =
-            ["/dev/sdz", "/dev/sda", "erase", "Both", "H 1", "h1", "", "10.0.0.1", "10.0.0.1/24", "", "10.0.0.53", ""];
+        let typed = [
+            "/dev/sdz",
+            "/dev/sda",
+            "erase",
+            "Both",
+            "H 1",
+            "h1",
+            "",
+            "10.0.0.1",
+            "10.0.0.1/24 on br0",
+            "",
+            "10.0.0.53",
+            "",
+        ];
         let mut script = Script { typed: typed.into(), ..Script::default() };
         let mut answers = Answers::default();
         complete(&mut answers, &[disk(Some("ext4"))], &[], &mut script).unwrap();
@@ -185,6 +215,7 @@ mod tests {
         assert_eq!((answers.disk.as_deref(), answers.erase), (Some("/dev/sda"), Some(true)));
         assert_eq!((answers.role, answers.cluster.membership()), (Some(MachineRole::Both), Some(Membership::New)));
         assert_eq!((answers.network.gateway, answers.network.dns), (None, Some(vec!["10.0.0.53".parse().unwrap()])));
+        assert_eq!(answers.network.bridge.as_deref(), Some("br0"));
         assert!(script.shown.contains("/dev/sda contains ext4 data, which will be lost"), "{}", script.shown);
     }
 

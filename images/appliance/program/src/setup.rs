@@ -9,14 +9,16 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, bail};
 use berth_update::{command, problem};
+use ipnet::IpNet;
 use serde::Deserialize;
 
 use crate::answers::{Answers, MachineRole, Membership};
-use crate::status;
+use crate::settings::Settings;
+use crate::{daemon_addresses, network, status, system_files};
 
 pub(crate) const SETUP_DIR: &str = "/etc/berth/setup";
 pub(crate) const ANSWERS_FILE: &str = "answers.toml";
-const CONTROLLER_CONFIG: &str = "/etc/berth/controller.toml";
+pub(crate) const CONTROLLER_CONFIG: &str = "/etc/berth/controller.toml";
 const HOST_CONFIG: &str = "/etc/berth/hostd.toml";
 const OPERATOR_CONFIG: &str = "/etc/berth/operator/config.yaml";
 const AUTHORITY_DIR: &str = "/etc/berth/authority";
@@ -61,6 +63,13 @@ fn join_cluster(dir: &Path) -> Result<()> {
         };
         join("berth-hostd", name.as_str(), &token, &controllers)?;
     }
+    let settings = answers.settings();
+    if role.is_host() && settings.migration_address().is_some() {
+        let config =
+            daemon_addresses::host_config(&fs::read_to_string(HOST_CONFIG)?, [&Settings::default(), &settings], &[])?;
+        berth_update::file::replace(Path::new(HOST_CONFIG), config.as_bytes())?;
+        command::output("systemctl", &["restart", "berth-hostd"])?;
+    }
     if membership == Membership::New && role != MachineRole::Host {
         invite_operator()?;
     }
@@ -92,7 +101,7 @@ fn set_up_controller(dir: &Path, name: &str, answers: &Answers, membership: &Mem
 fn create_cluster_files(dir: &Path, name: &str, answers: &Answers) -> Result<PathBuf> {
     let files = dir.join("cluster");
     if !files.exists() {
-        let address = answers.network.static_address()?.map_or_else(own_address, |address| Ok(address.addr()))?;
+        let address = answers.network.static_address().map_or_else(own_address, |address| Ok(address.addr()))?;
         let unfinished = tempfile::tempdir_in(dir)?;
         let words = ["init", "--name", name, "--address", &address.to_string(), "--out"];
         command::run(Command::new("berth-controller").args(words).arg(unfinished.path()))?;
@@ -170,32 +179,16 @@ fn invite_operator() -> Result<()> {
 
 /// The address from which this machine reaches others. On a network without a default route, its first address.
 pub(crate) fn own_address() -> Result<IpAddr> {
+    let settings = system_files::current_settings()?;
     // An address for documentation, which exists nowhere. Nothing is sent to it.
     let socket = UdpSocket::bind("0.0.0.0:0").and_then(|socket| socket.connect("192.0.2.1:9").map(|()| socket));
     if let Ok(address) = socket.and_then(|socket| socket.local_addr()) {
         return Ok(address.ip());
     }
-    let text = command::output("ip", &["-json", "address", "show", "up", "scope", "global"])?;
-    first_address(&text)?.context("this machine has no address yet")
-}
-
-/// The first address in the output of `ip`, other than those of bridges for VMs.
-fn first_address(text: &str) -> Result<Option<IpAddr>> {
-    // What does not match the filter is an empty object.
-    #[derive(Default, Deserialize)]
-    #[serde(default)]
-    struct Interface {
-        ifname: String,
-        addr_info: Vec<Address>,
-    }
-    #[derive(Default, Deserialize)]
-    #[serde(default)]
-    struct Address {
-        local: Option<IpAddr>,
-    }
-    let interfaces: Vec<Interface> = serde_json::from_str(text).context("cannot read the output of ip")?;
-    let own = interfaces.into_iter().filter(|interface| !interface.ifname.starts_with("berth"));
-    Ok(own.flat_map(|interface| interface.addr_info).find_map(|address| address.local))
+    let is_further =
+        |address: &IpNet| settings.networks.values().any(|network| network.static_address() == Some(*address));
+    let first = network::addresses()?.into_iter().find(|(_, address)| !is_further(address));
+    Ok(first.context("this machine has no address yet")?.1.addr())
 }
 
 #[cfg(test)]
@@ -206,13 +199,5 @@ mod tests {
     fn controllers_are_taken_from_join_command() {
         let command = "berth-hostd join --name h1 --token berth.x --controller 10.0.0.1:7440 --controller c2:7440";
         assert_eq!(controllers_of(command), ["10.0.0.1:7440", "c2:7440"]);
-    }
-
-    #[test]
-    fn address_is_not_that_of_a_bridge_for_vms() {
-        let text = r#"[{"ifname":"berth1","addr_info":[{"local":"10.128.0.1"}]},{},{"ifname":"eno1","addr_info":[{}]},
-            {"ifname":"eno2","addr_info":[{"local":"10.0.0.1"}]}]"#;
-        assert_eq!(first_address(text).unwrap(), "10.0.0.1".parse().ok());
-        assert_eq!(first_address("[]").unwrap(), None);
     }
 }

@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 use berth_pki::bundle::{API_PORT, with_port};
+use berth_update::appliance::MIRROR_PROBLEM_FILE;
 use berth_update::install::{DAEMONS, running_version};
 use berth_update::problem;
 
 use crate::console::{Consoles, Dialogue as _};
 use crate::setup::{self, SETUP_DIR};
+use crate::system_files;
 
 /// Survives a restart: without the invitation, nobody can log in to a new cluster.
 const INVITATION_FILE: &str = "/etc/berth/invitation";
@@ -32,6 +34,8 @@ fn is_invitation_valid() -> bool {
 /// Shows the page, and again whenever it changes.
 pub fn run() -> Result<()> {
     let mut consoles = Consoles::open()?;
+    // The kernel has none at the first start after an update from release 0.3.
+    consoles.add_serial_port(&system_files::current_settings().unwrap_or_default());
     let mut shown = String::new();
     loop {
         let page = page(&Facts::read());
@@ -53,6 +57,7 @@ struct Facts {
     /// Installed daemons with their states.
     daemons: Vec<(&'static str, String)>,
     problem: String,
+    mirror: String,
     invitation: String,
 }
 
@@ -71,13 +76,14 @@ impl Facts {
             is_set_up: !Path::new(SETUP_DIR).exists(),
             daemons: joined.map(|(daemon, _)| (*daemon, state(daemon))).collect(),
             problem: read(problem::FILE),
+            mirror: read(MIRROR_PROBLEM_FILE),
             invitation: if is_invitation_valid() { read(INVITATION_FILE) } else { String::new() },
         }
     }
 }
 
 fn page(facts: &Facts) -> String {
-    let Facts { version, name, address, is_set_up, daemons, problem, invitation } = facts;
+    let Facts { version, name, address, is_set_up, daemons, problem, mirror, invitation } = facts;
     let mut text = format!("Berth {version}\n\n");
     let mut row = |label: &str, value: &str| {
         let _ = writeln!(text, "  {label:<18}{value}");
@@ -89,6 +95,9 @@ fn page(facts: &Facts) -> String {
     }
     if !address.is_empty() && daemons.iter().any(|(daemon, _)| *daemon == "berth-controller") {
         row("Web console", &format!("https://{}  (log in with 'berth web')", with_port(address, API_PORT)));
+    }
+    if !mirror.is_empty() {
+        row("Mirror", mirror);
     }
     if !is_set_up {
         row("Cluster", if problem.is_empty() { "joining" } else { "cannot join; trying again" });

@@ -25,14 +25,19 @@ fn start_installation(site: &Site, stick: &str, number: u8) -> Machine {
 fn ceph_survives_a_power_cut_and_a_rollout() {
     let site = &Site::new();
     site.create_cluster_files(THREE_MEMBERS);
-    let stick = site.stick(&THREE_ANSWERS.replace("auto", "/dev/vda"));
+    let mut answers = THREE_ANSWERS.replace("auto", "/dev/vda");
+    for number in 1..=3 {
+        let further = format!("{number}/24\", networks.copies = {{ vlan = 8, address = '10.1.0.{number}/24' }}");
+        answers = answers.replace(&format!("{number}/24\""), &further);
+    }
+    let stick = site.stick(&answers);
     let mut machines = [1, 2, 3].map(|number| start_installation(site, &stick, number));
     for machine in &mut machines {
         machine.wait_for_console("berth-hostd       active");
         machine.run_in_shell(SHORTCUTS);
     }
     site.wait_for("host list", "Alive", 3);
-    site.run_berth("ceph init m1 m2 m3 --disk-memory 1280MiB");
+    site.run_berth("ceph init m1 m2 m3 --disk-memory 1280MiB --replication-network 10.1.0.0/24");
     for waiting in ["--no-wait", "--wait"] {
         for host in ["m1", "m2", "m3"] {
             site.run_berth(&format!("ceph add-disk {host} /dev/vdb {waiting}"));
@@ -40,6 +45,7 @@ fn ceph_survives_a_power_cut_and_a_rollout() {
     }
     let options = "--cpus 1 --memory 128MiB --performance standard --class ceph --tpm";
     site.run_berth(&format!("vm create db --image tiny {options} --wait-timeout 15m"));
+    machines[0].run_in_shell("ceph osd dump | grep -c 'pg_num 128 .*bulk\\|v2:10.0.0.*v2:10.1.0' | grep -x 4");
 
     site.run_berth("host drain m3");
     machines[2].power_cycle_with(|qemu| qemu);

@@ -19,7 +19,7 @@ const QEMU_ARGS: &str = "
     -drive if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/OVMF_CODE_4M.fd
     -drive if=pflash,format=raw,file=firmware
     -drive if=none,id=disk,format=raw,file=disk,cache=unsafe,discard=unmap -device virtio-blk-pci,drive=disk
-    -device virtio-rng-pci -serial stdio -serial unix:shell,server=on,wait=off";
+    -device virtio-rng-pci -serial stdio -serial unix:shell,server=on,wait=off -monitor unix:monitor,server=on,wait=off";
 
 /// A process that is killed when it is dropped.
 pub(crate) struct Process(pub(crate) Child);
@@ -116,6 +116,14 @@ impl Machine {
 
     pub(crate) fn type_line(&mut self, line: &str) {
         writeln!(self.qemu.as_mut().unwrap().0.stdin.as_mut().unwrap(), "{line}").unwrap();
+    }
+
+    pub(crate) fn tell_qemu(&self, command: &str) {
+        let path = self.directory.join("monitor");
+        wait_until("QEMU listens", || UnixStream::connect(&path).is_ok());
+        let mut monitor = UnixStream::connect(path).unwrap();
+        writeln!(monitor, "{command}\ninfo status").unwrap();
+        BufReader::new(monitor).lines().map(Result::unwrap).find(|line| line.contains("VM status")).unwrap();
     }
 
     /// Runs a command that must succeed.

@@ -5,9 +5,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::path::PathBuf;
 
-use berth_integration::tiny_image;
-
-use crate::machine::{KERNEL_OPTIONS, Machine, Process};
+use crate::machine::{KERNEL_OPTIONS, Machine};
 use crate::site::{OWN_ADDRESS, Site, nic};
 use crate::{built, command, output};
 
@@ -26,8 +24,7 @@ fn serve(file: PathBuf) -> u16 {
 
 /// Creates a token, with which a host of this name then joins.
 fn token_used_by(site: &Site, host: &str, options: &str) -> String {
-    let created = output(&mut site.berth(&format!("host add {options} --output json")));
-    let token = serde_json::from_str::<serde_json::Value>(&created).unwrap()["token"].as_str().unwrap().to_owned();
+    let token = site.host_token(options);
     let join =
         format!("--config {host}.toml join --name {host} --token {token} --controller {OWN_ADDRESS}:7440 --tls-dir");
     output(site.program("berth-hostd", &join).arg(site.path(host)));
@@ -37,12 +34,7 @@ fn token_used_by(site: &Site, host: &str, options: &str) -> String {
 #[test]
 fn installer_refuses_bad_answers_then_joins_by_token() {
     let site = Site::new();
-    site.create_cluster_files(&format!("--name c1 --address {OWN_ADDRESS}"));
-    let join = "join cluster/bundles/c1.bundle --authority cluster/authority --root c1 --data-dir c1/data";
-    output(&mut site.program("berth-controller", join));
-    let _controller = Process(site.program("berth-controller", "--config c1/controller.toml").spawn().unwrap());
-    output(site.berth("image create tiny --file").arg(&tiny_image().path));
-    crate::wait_until("the cluster issues tokens", || site.berth("host add h0").output().unwrap().status.success());
+    let _controller = site.start_controller();
     let (used, for_rack) =
         (token_used_by(&site, "h1", "h1 --valid-for 2h"), token_used_by(&site, "h2", "--count 40 --valid-for 7d"));
 

@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
 
-use berth_integration::program_path;
+use berth_integration::{program_path, tiny_image};
 use nix::sched::{CloneFlags, unshare};
 
+use crate::machine::Process;
 use crate::{built, command, output, partition_offset, wait_until};
 
 /// Address of the operator's computer.
@@ -83,6 +84,29 @@ impl Site {
     /// Creates a cluster's files in the directory `cluster`.
     pub(crate) fn create_cluster_files(&self, members: &str) {
         output(&mut self.program("berth-controller", &format!("init --out cluster {members}")));
+    }
+
+    /// A cluster of one controller on the operator's computer, with the image `tiny`.
+    pub(crate) fn start_controller(&self) -> Process {
+        self.create_cluster_files(&format!("--name c1 --address {OWN_ADDRESS}"));
+        let join = "join cluster/bundles/c1.bundle --authority cluster/authority --root c1 --data-dir c1/data";
+        output(&mut self.program("berth-controller", join));
+        let controller = Process(self.program("berth-controller", "--config c1/controller.toml").spawn().unwrap());
+        output(self.berth("image create tiny --file").arg(&tiny_image().path));
+        wait_until("the cluster issues tokens", || self.berth("host add h0").output().unwrap().status.success());
+        controller
+    }
+
+    pub(crate) fn host_token(&self, options: &str) -> String {
+        let created = output(&mut self.berth(&format!("host add {options} --output json")));
+        serde_json::from_str::<serde_json::Value>(&created).unwrap()["token"].as_str().unwrap().to_owned()
+    }
+
+    /// QEMU arguments of a further disk.
+    pub(crate) fn empty_disk(&self, name: &str) -> String {
+        fs::File::create(self.path(name)).unwrap().set_len(16 << 30).unwrap();
+        let options = "if=none,format=raw,cache=unsafe,discard=unmap,detect-zeroes=unmap";
+        format!("-drive {options},id={name},file=../{name} -device virtio-blk-pci,drive={name}")
     }
 
     /// QEMU arguments of a USB stick with version 1.0, these answers, and the cluster's files if there are any.

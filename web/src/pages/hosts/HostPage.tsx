@@ -19,6 +19,7 @@ import { EventTable } from "../vms/Events";
 import { Usage } from "../vms/Usage";
 import { VmTable } from "../vms/VmTable";
 import { RemoveOrphan, useHostActions, useMaintenance } from "./actions";
+import { Appliance } from "./Appliance";
 import { DrainProgress } from "./Drain";
 import { HostDrawing } from "./HostDrawing";
 import { HostBadge } from "./status";
@@ -170,6 +171,7 @@ export default function HostPage() {
   const query = useRead(HostService.method.getHost, { name });
   const drain = useRead(DrainService.method.getDrain, { host: name }).data?.drain;
   const host = query.data?.host;
+  const isAppliance = !!host?.inventory?.versions.some((version) => version.startsWith("berth-system "));
   const problem =
     host?.conditions.find(({ kind, status }) => kind === "Overbooked" && status === ConditionStatus.TRUE)?.message ??
     "";
@@ -184,6 +186,7 @@ export default function HostPage() {
   const content = (shown: Host) => {
     if (tab === "vms") return <VmTable fill filter={{ host: name }} />;
     if (tab === "usage") return <Usage target={{ host: name }} />;
+    if (tab === "system") return <Appliance name={name} />;
     if (tab === "events") return <Events name={name} />;
     return (
       <>
@@ -220,6 +223,7 @@ export default function HostPage() {
         { label: "Overview", href: hostPath(name) },
         can("vm.read") && { label: "VMs", href: hostPath(name, "vms"), count: host?.use?.vms },
         { label: "Usage", href: hostPath(name, "usage") },
+isAppliance && can("cluster.read", "") && { label: "System", href: hostPath(name, "system") },
         { label: "Events", href: hostPath(name, "events") },
       ]}
     >

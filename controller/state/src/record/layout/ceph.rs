@@ -33,7 +33,8 @@ stored_enum! {
 
 stored_struct! {
     CephSpec = model::ceph::CephSpec {
-        pool: Name, failure_domain: FailureDomain, network: Option<IpNet>, disk_memory: Bytes,
+        pool: Name, failure_domain: FailureDomain, network: Option<IpNet>, disk_memory: Bytes;
+        #[tag(1654, since = 4)] replication_network: Option<IpNet>,
     }
     CephMember = model::ceph::CephMember {
         host: HostUid,

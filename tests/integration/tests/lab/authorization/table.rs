@@ -518,6 +518,10 @@ pub(super) fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, St
         row!("ClusterService/ReplaceMember", ClusterAdmins, ReplaceMemberRequest { dead: 99 }),
         row!("ClusterService/TransferLeadership", ClusterAdmins, TransferLeadershipRequest { to: 99 }),
         row!("ClusterService/RaiseClusterVersion", ClusterAdmins, RaiseClusterVersionRequest { to: 99 }),
+        row!("ApplianceService/GetAppliance", ClusterReaders, GetApplianceRequest {}),
+        row!("ApplianceService/ConfigureAppliance", ClusterAdmins, ConfigureApplianceRequest {}),
+        row!("ApplianceService/ConfirmAppliance", ClusterAdmins, ConfirmApplianceRequest {}),
+        row!("ApplianceService/ReplaceSystemDisk", ClusterAdmins, ReplaceSystemDiskRequest {}),
         row!("SystemService/GetSystem", ClusterReaders, GetSystemRequest {}),
         row!("SystemService/InstallUpdate", ClusterAdmins, InstallUpdateInput {}),
         row!("UpdateService/GetUpdates", ClusterReaders, GetUpdatesRequest {}),
@@ -551,6 +555,7 @@ pub(super) fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, St
         row!("PeerService/InviteAdmin", Programs, InviteAdminRequest {}),
         row!("PeerService/ReadSystem", Programs, ReadSystemRequest {}),
         row!("PeerService/OrderUpdate", Programs, OrderUpdateInput {}),
+        row!("PeerService/OrderAppliance", Programs, ApplianceOrder {}),
         row!("PeerService/PowerOff", Programs, MachinePowerOff {}),
     ]
 }

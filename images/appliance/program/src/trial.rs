@@ -1,0 +1,179 @@
+//! Tries new settings, and undoes them unless they are confirmed in time (decision 41).
+//!
+//! The old files are on the disk before the first one changes, so a machine that restarts meanwhile returns to them too.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use berth_proto::v1;
+use berth_update::command;
+use serde::{Deserialize, Serialize};
+
+use crate::daemon_addresses::{self, HOST_CONFIG};
+use crate::settings::Settings;
+use crate::system_files::{self, Files};
+use crate::{boot_partition, network, setup};
+
+const RECORD: &str = "/var/lib/berth-settings.json";
+const DEFAULT_SECONDS: u32 = 120;
+/// For the answer to leave before the network changes, and for the old network to be gone before a confirmation counts.
+const SETTLING_TIME: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+enum Stage {
+    Ordered,
+    Applied,
+    Confirmed,
+    Undone(String),
+}
+
+/// The last change.
+#[derive(Serialize, Deserialize)]
+struct Trial {
+    id: String,
+    seconds: u32,
+    stage: Stage,
+    before: Files,
+    after: Files,
+}
+
+impl Trial {
+    fn load() -> Result<Option<Self>> {
+        if !Path::new(RECORD).exists() {
+            return Ok(None);
+        }
+        serde_json::from_slice(&fs::read(RECORD)?).with_context(|| format!("cannot read {RECORD}"))
+    }
+
+    fn load_open() -> Result<Option<Self>> {
+        Ok(Self::load()?.filter(|trial| matches!(trial.stage, Stage::Ordered | Stage::Applied)))
+    }
+
+    fn save(&mut self, stage: Stage) -> Result<()> {
+        self.stage = stage;
+        Ok(berth_pki::write_private(Path::new(RECORD), &serde_json::to_vec(self)?)?)
+    }
+}
+
+/// Lets only one process change settings or disks, until the file is dropped.
+pub(crate) fn lock() -> Result<File> {
+    let file = File::create("/run/berth-appliance.lock")?;
+    file.lock()?;
+    Ok(file)
+}
+
+pub(crate) fn describe() -> Result<Option<v1::SettingsTrial>> {
+    Ok(Trial::load()?.map(|Trial { id, stage, .. }| v1::SettingsTrial {
+        id,
+        applied: stage != Stage::Ordered,
+        confirmed: stage == Stage::Confirmed,
+        undone_because: if let Stage::Undone(reason) = stage { reason } else { String::new() },
+    }))
+}
+
+pub(crate) fn begin(request: v1::ConfigureApplianceRequest) -> Result<()> {
+    let seconds = if request.undo_after_seconds == 0 { DEFAULT_SECONDS } else { request.undo_after_seconds };
+    ensure!((30..=3600).contains(&seconds), "the time for a confirmation must be from 30 s to an hour");
+    let _lock = lock()?;
+    if Trial::load()?.is_some_and(|last| last.id == request.trial_id) {
+        return Ok(());
+    }
+    ensure!(Trial::load_open()?.is_none(), "another change is being tried; confirm it, or wait until it is undone");
+    let [before, after] = plan(&Settings::parse(request.settings.as_bytes())?)?;
+    if request.dry_run {
+        return Ok(());
+    }
+    let mut trial = Trial { id: request.trial_id, seconds, stage: Stage::Ordered, before, after };
+    trial.save(Stage::Ordered)?;
+    let started = command::output("systemctl", &["restart", "--no-block", "berth-settings.service"]);
+    started.map(drop).or_else(|error| trial.save(Stage::Undone(format!("{error:#}"))))
+}
+
+/// The files before and after the change.
+fn plan(new: &Settings) -> Result<[Files; 2]> {
+    let (etc, old) = (Path::new("/etc"), system_files::current_settings()?);
+    let mut after = system_files::build(new, &network::interfaces(Path::new("/sys"))?)?;
+    let mut before = system_files::read(etc)?;
+    let first = setup::own_address().ok();
+    let lost = daemon_addresses::lost([&old, new], first);
+    if let Some(first) = first.filter(|first| lost.contains(first) && Path::new(setup::CONTROLLER_CONFIG).exists()) {
+        bail!("the controller on this machine uses {first}, which the settings must keep");
+    }
+    daemon_addresses::check_ceph(&fs::read_to_string("/etc/ceph/ceph.conf").unwrap_or_default(), &lost)?;
+    if let Ok(current) = berth_text::read_file(&etc.join(HOST_CONFIG)) {
+        let changed = daemon_addresses::host_config(&current, [&old, new], &lost)?;
+        if changed != current {
+            before.insert(HOST_CONFIG.into(), current);
+            after.insert(HOST_CONFIG.into(), changed);
+        }
+    }
+    Ok([before, after])
+}
+
+pub(crate) fn confirm(id: &str) -> Result<()> {
+    let _lock = lock()?;
+    let mut trial = Trial::load()?.context("no change waits for a confirmation")?;
+    ensure!(id.is_empty() || id == trial.id, "another change was made meanwhile");
+    if trial.stage == Stage::Applied {
+        let settings = system_files::current_settings()?;
+        boot_partition::set_serial_port(&boot_partition::mount_point()?, &settings)?;
+        trial.save(Stage::Confirmed)?;
+    }
+    Ok(())
+}
+
+fn switch_to(files: &Files) -> Result<()> {
+    system_files::activate(&system_files::replace(Path::new("/etc"), files)?, files)?;
+    if files.contains_key(HOST_CONFIG) {
+        command::output("systemctl", &["restart", "--no-block", "berth-hostd"])?;
+    }
+    Ok(())
+}
+
+/// `berth-appliance try-settings`, which systemd starts again if it fails.
+pub fn run() -> Result<()> {
+    sleep(SETTLING_TIME);
+    let reason = match apply() {
+        Ok(seconds) => {
+            let deadline = Instant::now() + Duration::from_secs(seconds.into());
+            while Instant::now() < deadline {
+                if Trial::load_open()?.is_none() {
+                    return Ok(());
+                }
+                sleep(POLL_INTERVAL);
+            }
+            let finding = network::diagnose(&system_files::current_settings()?.network);
+            format!("no confirmation has arrived within {seconds} s; {finding}")
+        }
+        Err(error) => format!("{error:#}"),
+    };
+    let _lock = lock()?;
+    let Some(mut trial) = Trial::load_open()? else { return Ok(()) };
+    // From now on a confirmation must not count, even if this process ends.
+    trial.save(Stage::Ordered)?;
+    switch_to(&trial.before)?;
+    trial.save(Stage::Undone(reason))
+}
+
+/// Returns the seconds to wait.
+fn apply() -> Result<u32> {
+    let _lock = lock()?;
+    let mut trial = Trial::load_open()?.context("no change is open")?;
+    if trial.stage == Stage::Ordered {
+        switch_to(&trial.after)?;
+        sleep(SETTLING_TIME);
+        trial.save(Stage::Applied)?;
+    }
+    Ok(trial.seconds)
+}
+
+/// `berth-appliance undo-settings`, before the network starts.
+pub fn undo_after_restart() -> Result<()> {
+    let Some(mut trial) = Trial::load_open()? else { return Ok(()) };
+    system_files::replace(Path::new("/etc"), &trial.before)?;
+    trial.save(Stage::Undone("the machine has restarted before a confirmation".into()))
+}
