@@ -104,7 +104,7 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), Star
     let mut tasks = Tasks::until(&stop);
     let migration_address = config.migration_address.map(|address| SocketAddr::new(address, daemon.bound.port()));
     if let Some(address) = migration_address.filter(|address| !migration::is_served_by(*address, daemon.bound)) {
-        tasks.spawn_endless("network for migrations", Arc::clone(&migrations).listen(address).await?);
+        tasks.spawn_endless("network for migrations", Arc::clone(&migrations).listen(address)?);
     }
     if let Some(links) = daemon.migration_links.take() {
         tasks.spawn("migrations", Arc::clone(&migrations).serve(links));

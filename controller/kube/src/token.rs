@@ -139,7 +139,7 @@ impl Token {
         };
         let is_valid = exp.is_none_or(|exp| now.as_millis() / 1000 < exp)
             && secret.as_ref().is_none_or(has_secret)
-            && vm.is_none_or(|vm| view.vms.contains_key(&VmUid(vm)));
+            && vm.is_none_or(|vm| view.vms.get(&VmUid(vm)).is_some_and(|vm| !vm.meta.is_deleting()));
         is_valid.then(|| Actor::service_account(namespace, name))
     }
 }

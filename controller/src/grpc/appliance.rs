@@ -58,14 +58,14 @@ impl Service {
             Change::Configure(wish) if wish.settings.len() > MAX_SETTINGS_BYTES => {
                 return Err(refusal(format!("the settings are longer than {} KiB", MAX_SETTINGS_BYTES >> 10)));
             }
-            Change::Configure(wish) if wish.dry_run => ("ConfigureAppliance", &wish.name, "dry run"),
+            Change::Configure(wish) if wish.dry_run => ("ConfigureAppliance", &wish.name, "dry run".to_owned()),
             Change::Configure(_) if view.updates.is_active() => {
                 return Err(refusal("a rollout is updating the machines; pause or cancel it first"));
             }
-            Change::Configure(wish) => ("ConfigureAppliance", &wish.name, &*wish.trial_id),
+            Change::Configure(wish) => ("ConfigureAppliance", &wish.name, format!("trial {}", wish.trial_id)),
             Change::Confirm(wish) => {
                 order.padding = vec![0; PADDING_BYTES];
-                ("ConfirmAppliance", &wish.name, &*wish.trial_id)
+                ("ConfirmAppliance", &wish.name, format!("trial {}", wish.trial_id))
             }
             Change::ReplaceDisk(wish) => {
                 for pool in view.pools() {
@@ -73,7 +73,7 @@ impl Service {
                         order.luns.extend_from_slice(devices);
                     }
                 }
-                ("ReplaceSystemDisk", &wish.name, &*wish.device)
+                ("ReplaceSystemDisk", &wish.name, wish.device.clone())
             }
         };
         if name.len().max(subject.len()) > MAX_WORD_BYTES {

@@ -198,6 +198,10 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         Body::DeleteNetwork { network, .. } => {
             in_project(Right::NetworkDelete, cluster.networks.get(network).map(|network| &network.meta.project))
         }
+        // Another password ends the sessions of all hosts.
+        Body::UpdateSecret { project, name, .. } if cluster.peer_with_password(project, name).is_some() => {
+            [in_project(Right::SecretUpdate, Some(project)), everywhere(Right::HostUpdate)].concat()
+        }
         Body::CreateSecret { project, .. }
         | Body::UpdateSecret { project, .. }
         | Body::DeleteSecret { project, .. } => in_project(Right::SecretUpdate, Some(project)),

@@ -14,18 +14,21 @@ use crate::uplinks::{Pass, failed};
 const MIN_BURST_BYTES: u64 = 140_000;
 /// Ten milliseconds at 1 Mbit/s, so that a late timer costs nothing.
 const BURST_BYTES_PER_MEGABIT: u64 = 1250;
+/// More than any guest reaches. Far above it, the length of the queue would not fit its 32 bits.
+const MAX_MEGABITS: u32 = 400_000;
 
 impl Pass<'_> {
     pub(crate) fn limit_rate(&mut self, nic: &HostNic) -> Result<(), Error> {
         let tap = tap_name(nic.vm, nic.index);
         let limiters = LIMITER_PREFIXES.map(|prefix| tap.replacen(TAP_PREFIX, prefix, 1));
-        let Some(rate) = nic.options.rate else {
+        let Some(mut rate) = nic.options.rate else {
             if limiters.iter().any(|limiter| self.find(limiter).is_some()) {
                 // It fails if the tap is new.
                 _ = batch("tc", &format!("qdisc delete dev {tap} clsact\n"));
             }
             return Ok(());
         };
+        rate.megabits = rate.megabits.min(MAX_MEGABITS);
         let burst = MIN_BURST_BYTES.max(u64::from(rate.megabits) * BURST_BYTES_PER_MEGABIT);
         let queue = format!("root handle 1: tbf rate {rate} burst {burst} latency 50ms");
         let settings = format!("{rate} for {}", self.netlink.link_index(&tap).map_err(Error::DevicesUnreadable)?);

@@ -21,7 +21,7 @@ use berth_libvirt::migration::MigrationOptions;
 use berth_model::mobility::MigrationOrder;
 use berth_model::{Uid, VmUid};
 use berth_pki::{AcceptLimits, Accepted, AllowedRoles, Credentials, Role};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -96,8 +96,8 @@ impl Migrations {
     }
 
     /// Returns the task that serves migrations, and nothing else, on a further address.
-    pub(crate) async fn listen(self: Arc<Self>, address: SocketAddr) -> Result<impl Future<Output = ()>, StartError> {
-        let listener = TcpListener::bind(address).await.map_err(|source| StartError::Listen { address, source })?;
+    pub(crate) fn listen(self: Arc<Self>, address: SocketAddr) -> Result<impl Future<Output = ()>, StartError> {
+        let listener = bind(address).map_err(|source| StartError::Listen { address, source })?;
         let acceptor = self.credentials.acceptor_config(AllowedRoles::only([Role::Host])).with_protocol(PROTOCOL);
         let mut links = berth_pki::accept(listener, acceptor, AcceptLimits::default());
         Ok(async move {
@@ -136,4 +136,14 @@ fn failed(operation: String, message: impl Into<String>) -> BackendError {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    socket.set_reuseaddr(true)?;
+    // An appliance whose card has failed lacks the address, and can get new settings only through this daemon.
+    let is_appliance = berth_update::install::running_version().is_ok();
+    nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::IpFreebind, &is_appliance)?;
+    socket.bind(address)?;
+    socket.listen(nix::libc::SOMAXCONN.unsigned_abs())
 }

@@ -1,6 +1,8 @@
 //! Devices, clock and features of a VM.
 
 use berth_control::admit::CreateVm;
+use berth_model::network::NicOptions;
+use berth_model::vm::NicSpec;
 use berth_model::vm::{
     ClockOffset, Hardware, Identity, NicModel, Performance, TabletBus, VideoModel, Vm, WatchdogAction, parse_uuid,
 };
@@ -93,13 +95,26 @@ fn identity(view: &Cluster, firmware: &Value, warnings: &mut Vec<String>) -> Ide
 fn set_nic_options(view: &Cluster, request: &mut CreateVm, devices: &Value, existing: Option<&Vm>) -> Result<()> {
     let mut earlier: Vec<_> = existing.iter().flat_map(|vm| &vm.spec.nics).collect();
     for (index, nic) in request.nics.iter_mut().flatten().enumerate() {
-        if let Some(position) = earlier.iter().position(|own| own.network == nic.network) {
+        let same_mac = earlier.iter().position(|own| own.network == nic.network && own.mac == nic.mac);
+        let position = same_mac.or_else(|| earlier.iter().position(|own| own.network == nic.network));
+        if let Some(position) = position {
             nic.options.clone_from(&earlier.remove(position).options);
         }
         nic.options.link_down = devices["interfaces"][index]["state"] == "down";
         if nic.options.link_down && !view.has_site_networks() {
             let field = format!("{TEMPLATE}.domain.devices.interfaces[{index}].state");
             return Err(Status::invalid(&field, "down needs cluster version 4"));
+        }
+    }
+    for removed in earlier {
+        let is_alike = |nic: &&NicSpec| nic.network == removed.network && nic.mac == removed.mac;
+        let differs = |nic: &NicSpec| {
+            NicOptions { link_down: removed.options.link_down, ..nic.options.clone() } != removed.options
+        };
+        if request.nics.iter().flatten().filter(is_alike).any(differs) {
+            let reason =
+                format!("the NICs in {} have different options, and it is not clear which one stays", removed.network);
+            return Err(Status::invalid(&format!("{TEMPLATE}.domain.devices.interfaces"), &reason));
         }
     }
     Ok(())

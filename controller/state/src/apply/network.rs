@@ -405,6 +405,9 @@ pub(super) fn plan_nics(
         let mac = spec.mac.unwrap_or_else(|| next_free_mac(|mac| holder(mac).is_none(), model));
         let index = (0..u32::MAX).find(|index| taken.iter().all(|nic| nic.index != *index)).unwrap_or(u32::MAX);
         let nic = Nic { index, network: uid, address: NicAddress { mac, v4, v6: network.spec.v6_address_for(v4) } };
+        if spec.mac.is_some() && v4.is_unspecified() && cluster.has_site_networks() {
+            super::nic_options::check_directory_key(cluster, vm, nic, &taken)?;
+        }
         addresses.update_nics(vm.uid(), &[], &[nic]);
         taken.push(nic);
         nic_plan.nics.push(nic);

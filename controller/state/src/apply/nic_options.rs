@@ -1,6 +1,7 @@
 //! Checks that the options of NICs have an effect in their networks.
 
 use berth_model::network::NicOptions;
+use berth_model::vm::Nic;
 use berth_model::vm::{NicSpec, Vm};
 
 use super::network_object::refused;
@@ -25,4 +26,21 @@ pub(super) fn check(cluster: &Cluster, vm: &Vm, requested: &[NicSpec]) -> Result
         return Err(refused(field, reason));
     }
     Ok(())
+}
+
+/// A chosen MAC address must not take the place of another in the directory of its network. `own`: the other NICs of `vm`.
+pub(super) fn check_directory_key(cluster: &Cluster, vm: &Vm, new: Nic, own: &[Nic]) -> Result<(), Rejection> {
+    let others =
+        cluster.ipam.vms_in(new.network).filter(|uid| *uid != vm.uid()).filter_map(|uid| cluster.vms.get(&uid));
+    let mut nics = others.flat_map(|other| other.all_nics()).chain(own.iter().copied());
+    let Some(alike) =
+        nics.find(|nic| nic.network == new.network && nic.address.directory_key() == new.address.directory_key())
+    else {
+        return Ok(());
+    };
+    let reason = format!(
+        "hosts cannot tell {} from {} in this network; change its last byte",
+        new.address.mac, alike.address.mac
+    );
+    Err(super::network_object::refused("mac", reason))
 }

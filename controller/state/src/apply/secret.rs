@@ -98,11 +98,8 @@ pub(super) fn delete(
             reason: format!("secret {name} has the key of pool {}", pool.meta.name),
         });
     }
-    for (peer, spec) in cluster.bgp_peers() {
-        if spec.password.as_ref().is_some_and(|secret| (&secret.project, &secret.name) == (project, name)) {
-            let reason = format!("it has the password of the BGP peer {}", peer.meta.name);
-            return Err(super::network_object::refused("secret", reason));
-        }
+    if let Some(peer) = cluster.peer_with_password(project, name) {
+        return Err(super::network_object::refused("secret", format!("it has the password of the BGP peer {peer}")));
     }
     if let Some(before) = cluster.secrets.remove(&(project.clone(), name.clone())) {
         let revision = cluster.next_revision();
@@ -112,6 +109,13 @@ pub(super) fn delete(
 }
 
 impl Cluster {
+    pub(crate) fn peer_with_password(&self, project: &Name, name: &Name) -> Option<&Name> {
+        let mut passwords = self.bgp_peers().filter_map(|(peer, spec)| Some((peer, spec.password.as_ref()?)));
+        passwords
+            .find(|(_, secret)| (&secret.project, &secret.name) == (project, name))
+            .map(|(peer, _)| &peer.meta.name)
+    }
+
     pub fn secret(&self, project: &Name, name: &Name) -> Option<&Arc<Secret>> {
         self.secrets.get(&(project.clone(), name.clone()))
     }

@@ -29,7 +29,15 @@ pub(super) struct Running<'a> {
 
 impl<'a> Running<'a> {
     pub(super) fn parse(text: &'a str) -> Self {
-        let mut running = Self { lines: text.lines().map(str::trim).collect(), ..Self::default() };
+        let (mut running, mut is_in_other_instance) = (Self::default(), false);
+        for line in text.lines() {
+            // An instance in a VRF or a view is an operator's. Its lines are indented.
+            if !line.starts_with(' ') {
+                is_in_other_instance =
+                    line.starts_with("router bgp ") && (line.contains(" vrf ") || line.contains(" view "));
+            }
+            running.lines.extend((!is_in_other_instance).then(|| line.trim()));
+        }
         running.is_of_berth = running.lines.contains(DENY_ALL);
         for line in &running.lines {
             match line.split(' ').collect::<Vec<_>>()[..] {
@@ -159,6 +167,8 @@ mod tests {
         assert!(
             matches!(&texts(&running, &none)[..], [one] if one.contains("no network 198.51.100.1/32") && !one.contains("neighbor"))
         );
+        let with_vrf = format!("{running}\nrouter bgp 65001 vrf storage\n neighbor 10.0.0.9 remote-as 7\nexit");
+        assert_eq!(texts(&with_vrf, &routes), [""; 0]);
         assert!(!Running::parse(&running).is_foreign() && Running::parse("router bgp 7").is_foreign());
     }
 }

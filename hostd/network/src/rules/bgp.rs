@@ -39,6 +39,7 @@ pub(super) fn add_rules(table: &mut Table, values: &DesiredNetworks) {
         for (family, subnet) in Family::BOTH.map(|family| (family, family.subnet(&network.spec))) {
             inward.push(format!("{family} daddr {subnet} iifname != @bridges goto exposed"));
             sources.push(format!("{family} saddr {subnet} accept"));
+            table.rules_of("strangers").insert(0, format!("{family} saddr {subnet} accept"));
         }
     }
     table.rules_of("to_guest").splice(0..0, inward);

@@ -188,6 +188,7 @@ fn inet_table(values: &DesiredNetworks, blocked: &[IpNet]) -> Table {
             "ip6 daddr @external6 counter drop",
             "oifname @bridges goto to_guest",
             "iifname @bridges goto from_guest",
+            "goto strangers",
         ],
     );
     table.add_chain(
@@ -234,6 +235,8 @@ fn inet_table(values: &DesiredNetworks, blocked: &[IpNet]) -> Table {
             "ip6 saddr @subnets6 masquerade",
         ],
     );
+    // A machine in the LAN that uses the address of a guest would be masqueraded, and so pass for this host.
+    table.add_chain("strangers", None, ["ip saddr @subnets4 counter drop", "ip6 saddr @subnets6 counter drop"]);
     bgp::add_rules(&mut table, values);
     table
 }

@@ -53,6 +53,21 @@ fn guest_on_a_bridge_reaches_its_host_and_the_lan() {
 }
 
 #[test]
+fn address_of_a_guest_does_not_make_a_stranger_the_host() {
+    let lan = Lan::default();
+    let ([mut host], stranger, server) = (bridged_hosts(&lan), lan.add_machine(98), lan.add_machine(99));
+    let guest = host.add_guest(&network(1), 2);
+    let (taken, mut inbox) = (guest.addresses()[0], Inbox::open(&server, 9));
+    let mac = host.namespace.command("ip -brief link show br0").split_whitespace().nth(2).unwrap().to_owned();
+    let target = address(99);
+    stranger.ip(&format!("addr add {taken}/32 dev eth0; route add {target} dev eth0 src {taken}; neigh add {target} lladdr {mac} dev eth0"));
+    send(&stranger, (target, 9), "as the host");
+    send(&host.namespace, (target, 9), "last");
+    inbox.wait_for("last");
+    assert_eq!(inbox.received.len(), 1, "{:?}", inbox.received);
+}
+
+#[test]
 fn options_open_and_close_a_nic_also_after_a_restart() {
     const SHARED: &str = "00:00:5e:00:01:07";
     let lan = Lan::default();
@@ -145,6 +160,7 @@ fn limits_come_and_go_while_a_guest_runs() {
         let shown = host.namespace.command("tc qdisc");
         assert_eq!(["tbf", rate].map(|word| shown.matches(word).count()), [queues; 2], "{shown}");
     }
+    host.set_option(&guest, "rate", "4000Gbit");
     host.set_option(&guest, "max-connections", "5");
     for port in 2000..2020 {
         Inbox::open(&guest.namespace, port).socket.send_to(b"one of many", (address(99), 9)).unwrap();

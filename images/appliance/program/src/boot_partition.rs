@@ -44,6 +44,8 @@ pub(crate) fn copy(from: &Path, disk: &str, finish: impl FnOnce(&Path) -> Result
         "--include=/loader",
         "--exclude=/*",
     ];
+    // It also fails when it has mended something.
+    _ = command::output("fsck.fat", &["-a", &disks::partition(disk, 1)]);
     disks::with_mounted(&disks::partition(disk, 1), |to| {
         command::run(Command::new("rsync").args(options).args(omitted).arg(from.join(".")).arg(to))?;
         finish(to)
@@ -53,7 +55,7 @@ pub(crate) fn copy(from: &Path, disk: &str, finish: impl FnOnce(&Path) -> Result
 /// Makes the firmware start from these disks, in this order, even if the medium or a failed disk is still there.
 pub(crate) fn set_boot_entries(disks: &[String]) -> Result<()> {
     for disk in disks.iter().rev() {
-        let uuid = command::output("sfdisk", &["--part-uuid", disk, "1"])?.trim().to_lowercase();
+        let uuid = disks::partition_uuid(disk, 1)?;
         let before = command::output("efibootmgr", &[])?;
         let loader = r"\EFI\BOOT\BOOTX64.EFI";
         command::output(
@@ -93,24 +95,46 @@ pub fn prepare() -> Result<()> {
     set_serial_port(&mount_point()?, &system_files::current_settings()?)
 }
 
+/// What the last round has found and copied.
+#[derive(Default)]
+struct Copied {
+    listing: String,
+    disks: Vec<String>,
+}
+
+impl Copied {
+    fn update(&mut self, complete: &[String]) -> Result<()> {
+        // First, because it guards data. Firmware that refuses it must not keep the rest from being done.
+        let is_noted = complete.len() == self.disks.len() && complete.iter().all(|disk| self.disks.contains(disk));
+        let noted = if is_noted { Ok(()) } else { mirror::note_in_firmware(complete) };
+        let disks = mount_current(complete.to_vec())?;
+        let listing = command::output("find", &[MOUNT_POINT, "-type", "f", "-printf", "%p %s %T@\n"])?;
+        for disk in disks[1..].iter().filter(|_| listing != self.listing || !is_noted) {
+            copy(Path::new(MOUNT_POINT), disk, |_| Ok(()))
+                .with_context(|| format!("{disk} cannot start the system"))?;
+        }
+        noted?;
+        // A complete mirror has its entries at the start, and an operator may have given them another order.
+        if !is_noted && (disks.len() == 1 || !self.disks.is_empty()) {
+            // Firmware that refuses this still finds the loader at its usual path.
+            _ = set_boot_entries(&disks);
+        }
+        *self = Self { listing, disks };
+        Ok(())
+    }
+}
+
 /// `berth-appliance keep-mirror`, which systemd starts again if it fails.
 pub fn keep_mirror() -> Result<()> {
-    let (mut copied, mut bootable) = (String::new(), Vec::new());
+    let mut copied = Copied::default();
     loop {
         let lock = trial::lock()?;
         let Some(state) = mirror::state()? else { return Ok(()) };
-        berth_update::file::replace(Path::new(MIRROR_PROBLEM_FILE), state.problem().as_bytes())?;
-        let current = mount_current(state.complete)?;
-        let listing = command::output("find", &[MOUNT_POINT, "-type", "f", "-printf", "%p %s %T@\n"])?;
-        if listing != copied || current != bootable {
-            current[1..].iter().try_for_each(|disk| copy(Path::new(MOUNT_POINT), disk, |_| Ok(())))?;
-        }
-        // A complete mirror has its entries at the start, and an operator may have given them another order.
-        if current != bootable && (current.len() == 1 || !bootable.is_empty()) {
-            // Firmware that refuses this still finds the loader at its usual path.
-            _ = set_boot_entries(&current);
-        }
-        (copied, bootable) = (listing, current);
+        let problem = match (state.problem(), copied.update(&state.complete)) {
+            (problem, Err(error)) if problem.is_empty() => format!("{error:#}"),
+            (problem, _) => problem,
+        };
+        berth_update::file::replace(Path::new(MIRROR_PROBLEM_FILE), problem.as_bytes())?;
         drop(lock);
         std::thread::sleep(INTERVAL);
     }

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use toml_edit::{DocumentMut, value};
 
 use crate::settings::Settings;
@@ -39,12 +39,12 @@ pub(crate) fn lost([before, after]: [&Settings; 2], first: Option<IpAddr>) -> Ve
     addresses
 }
 
-/// A confirmation would not show that Ceph is cut off.
-pub(crate) fn check_ceph(config: &str, lost: &[IpAddr]) -> Result<()> {
-    for address in lost {
-        ensure!(!config.contains(&format!("_addr = {address}\n")), "Ceph uses {address}, which the settings must keep");
-    }
-    Ok(())
+/// Those of `own` that the configuration of a controller or of Ceph names. Other machines know them, so they cannot change.
+pub(crate) fn named_in(configs: &str, mut own: Vec<IpAddr>) -> Vec<IpAddr> {
+    let parse = |word: &str| word.parse().ok().or_else(|| Some(word.parse::<SocketAddr>().ok()?.ip()));
+    let named: Vec<IpAddr> = configs.split(['"', '\'', ' ', '\n']).filter_map(parse).collect();
+    own.retain(|address| named.contains(address));
+    own
 }
 
 #[cfg(test)]
@@ -63,7 +63,7 @@ mod tests {
         assert_eq!(moved, "# mine\nlisten = \"10.0.0.2:7443\"\nmigration_address = \"10.1.0.2\"\n[tls]\n");
         let lost = lost([&new, &old], None);
         assert_eq!(host_config(&moved, [&new, &old], &lost).unwrap(), original);
-        assert!(check_ceph("cluster_addr = 10.1.0.2\n", &lost).is_err());
-        check_ceph("cluster_addr = 10.1.0.21\n", &lost).unwrap();
+        assert_eq!(named_in("api_listen = \"10.0.0.2:7440\"\ncluster_addr = 10.1.0.2\n", lost.clone()), lost);
+        assert!(named_in("cluster_addr = 10.1.0.21\n", lost).is_empty());
     }
 }

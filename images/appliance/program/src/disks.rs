@@ -162,6 +162,10 @@ pub(crate) fn write_partitions(disk: &str, layout: &str, options: &[&str]) -> Re
     command::output("udevadm", &["settle"]).map(drop)
 }
 
+pub(crate) fn partition_uuid(disk: &str, number: u8) -> Result<String> {
+    Ok(command::output("sfdisk", &["--part-uuid", disk, &number.to_string()])?.trim().to_lowercase())
+}
+
 pub(crate) fn set_label(disk: &str, number: u8, label: &str) -> Result<()> {
     command::output("sfdisk", &["--lock", "--part-label", disk, &number.to_string(), label])?;
     command::output("udevadm", &["settle"]).map(drop)

@@ -58,6 +58,24 @@ pub(crate) fn state() -> Result<Option<State>> {
     Ok(Some(state))
 }
 
+/// Lets the next start refuse a disk that has dropped out. Neither disk could tell it that while the other is missing.
+pub(crate) fn note_in_firmware(complete: &[String]) -> Result<()> {
+    const VARIABLE: &str = "/sys/firmware/efi/efivars/BerthMirror-6c1f0d52-93b7-4e0a-8d46-2b5a7e91c3f4";
+    /// Kept without power, and visible before and after the start.
+    const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];
+    let mut words = vec![fs::read_to_string(format!("{SYSFS}/md/uuid"))?.trim().to_owned()];
+    for disk in complete {
+        words.push(disks::partition_uuid(disk, 2)?);
+    }
+    let content = [&ATTRIBUTES, words.join(" ").as_bytes()].concat();
+    match fs::read(VARIABLE) {
+        Ok(noted) if noted == content => return Ok(()),
+        Ok(_) => drop(command::output("chattr", &["-i", VARIABLE])?),
+        Err(_) => {}
+    }
+    fs::write(VARIABLE, content).context("the firmware does not store which disks are up to date")
+}
+
 pub(crate) fn check_pair(first: &Device, second: &Device) -> Result<()> {
     ensure!(first.path != second.path, "a mirror needs another disk than {}", first.path);
     ensure!(

@@ -1,11 +1,13 @@
 //! `berth-appliance answer`: executes one order that a daemon has received from the cluster.
 
+use std::fs;
 use std::io::{self, Read as _, Write as _};
 use std::path::Path;
 
 use anyhow::Result;
 use berth_proto::v1;
 use berth_proto::v1::appliance_order::Change;
+use berth_update::appliance::MIRROR_PROBLEM_FILE;
 use prost::Message as _;
 
 use crate::disks::{self, Device};
@@ -42,7 +44,10 @@ fn execute(order: v1::ApplianceOrder) -> Result<v1::Appliance> {
         ports: network::interfaces(Path::new("/sys"))?.into_iter().map(port).collect(),
         addresses: network::addresses()?.iter().map(|(device, address)| format!("{address} on {device}")).collect(),
         disks: disks::list()?.iter().map(Device::description).collect(),
-        mirror: mirror::state()?.map(|state| v1::SystemMirror { problem: state.problem(), disks: state.complete }),
+        mirror: mirror::state()?.map(|state| v1::SystemMirror {
+            problem: fs::read_to_string(MIRROR_PROBLEM_FILE).unwrap_or_else(|_| state.problem()),
+            disks: state.complete,
+        }),
         trial: trial::describe()?,
     })
 }

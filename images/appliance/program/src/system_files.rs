@@ -17,8 +17,8 @@ pub(crate) type Files = BTreeMap<String, String>;
 pub(crate) const NETWORK_DIR: &str = "systemd/network";
 pub(crate) const SETTINGS_FILE: &str = "berth-appliance.toml";
 const TIME_FILE: &str = "systemd/timesyncd.conf.d/berth.conf";
-/// What the installers of the releases 0.2 and 0.3 have written, besides a file for each port of a bond.
-const EARLIER_FILES: [&str; 4] = ["10-bond.netdev", "20-machine.network", "20-vlan.netdev", "30-vlan.network"];
+/// The installers of the releases 0.2 and 0.3 have written it, and further files for a bond or a VLAN that it names.
+const EARLIER_FILE: &str = "20-machine.network";
 
 pub(crate) fn build(settings: &Settings, interfaces: &[Interface]) -> Result<Files> {
     ensure!(settings.network.address.is_some(), "network.address is missing: the file replaces all settings");
@@ -38,19 +38,23 @@ pub(crate) fn current_settings() -> Result<Settings> {
     Settings::parse(&fs::read(Path::new("/etc").join(SETTINGS_FILE)).unwrap_or_default())
 }
 
-fn is_own(name: &str) -> bool {
-    let bonded_port = name.strip_prefix("10-bond-").and_then(|rest| rest.strip_suffix(".network"));
+/// `earlier`: the content of [`EARLIER_FILE`]; empty if there is none.
+fn is_own(name: &str, earlier: &str) -> bool {
+    let port = name.strip_prefix("10-bond-").and_then(|rest| rest.strip_suffix(".network"));
+    let is_of_bond = name == "10-bond.netdev" || port.is_some_and(|mac| crate::answers::parse_mac(mac).is_ok());
+    let is_of_vlan = ["20-vlan.netdev", "30-vlan.network"].contains(&name);
     let is_earlier =
-        EARLIER_FILES.contains(&name) || bonded_port.is_some_and(|mac| crate::answers::parse_mac(mac).is_ok());
+        name == EARLIER_FILE || is_of_bond && earlier.contains("Name=bond0") || is_of_vlan && earlier.contains("VLAN=");
     is_earlier || name.starts_with("10-berth-") || name.starts_with("70-berth-")
 }
 
 /// Leaves out the files of operators.
 pub(crate) fn read(root: &Path) -> Result<Files> {
     let mut paths = vec![SETTINGS_FILE.to_owned(), TIME_FILE.to_owned()];
+    let earlier = fs::read_to_string(root.join(NETWORK_DIR).join(EARLIER_FILE)).unwrap_or_default();
     for entry in fs::read_dir(root.join(NETWORK_DIR)).into_iter().flatten() {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        if is_own(&name) {
+        if is_own(&name, &earlier) {
             paths.push(format!("{NETWORK_DIR}/{name}"));
         }
     }
@@ -92,6 +96,9 @@ pub(crate) fn activate(before: &Files, after: &Files) -> Result<()> {
         if let Some(port) = port.filter(|_| master(text) != after.get(path).and_then(master)) {
             command::output("ip", &["link", "set", "dev", &port.name, "nomaster"])?;
         }
+        if let Some(port) = port.filter(|_| text.contains("MTUBytes=") && !after.contains_key(path)) {
+            command::output("ip", &["link", "set", "dev", &port.name, "mtu", "1500"])?;
+        }
     }
     for (prefix, unit) in [(NETWORK_DIR, "systemd-networkd"), (TIME_FILE, "systemd-timesyncd")] {
         let mut paths = before.keys().chain(after.keys()).filter(|path| path.starts_with(prefix));
@@ -110,9 +117,9 @@ mod tests {
     fn earlier_files_are_replaced_and_those_of_operators_stay() {
         let root = tempfile::tempdir().unwrap();
         let files = |names: &[&str]| -> Files {
-            names.iter().map(|name| (format!("{NETWORK_DIR}/{name}"), String::new())).collect()
+            names.iter().map(|name| (format!("{NETWORK_DIR}/{name}"), "Name=bond0".to_owned())).collect()
         };
-        let names = ["10-bond.netdev", "10-bond-525400000001.network", "10-berth-br0.netdev", "10-bond-mine.network"];
+        let names = [EARLIER_FILE, "10-bond-525400000001.network", "10-berth-br0.netdev", "20-vlan.netdev"];
         replace(root.path(), &files(&names)).unwrap();
         assert_eq!(replace(root.path(), &Files::new()).unwrap(), files(&names[..3]));
         assert_eq!(names.map(|name| root.path().join(NETWORK_DIR).join(name).exists()), [false, false, false, true]);

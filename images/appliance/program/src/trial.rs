@@ -3,6 +3,7 @@
 //! The old files are on the disk before the first one changes, so a machine that restarts meanwhile returns to them too.
 
 use std::fs::{self, File};
+use std::net::IpAddr;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -28,6 +29,8 @@ enum Stage {
     Ordered,
     Applied,
     Confirmed,
+    /// Both with the reason.
+    Undoing(String),
     Undone(String),
 }
 
@@ -39,6 +42,8 @@ struct Trial {
     stage: Stage,
     before: Files,
     after: Files,
+    /// Of a controller and of Ceph, whose loss a confirmation through the host daemon would not show.
+    needed: Vec<IpAddr>,
 }
 
 impl Trial {
@@ -50,13 +55,22 @@ impl Trial {
     }
 
     fn load_open() -> Result<Option<Self>> {
-        Ok(Self::load()?.filter(|trial| matches!(trial.stage, Stage::Ordered | Stage::Applied)))
+        Ok(Self::load()?.filter(|trial| matches!(trial.stage, Stage::Ordered | Stage::Applied | Stage::Undoing(_))))
+    }
+
+    fn missing_address(&self) -> Result<Option<IpAddr>> {
+        let own = own_addresses()?;
+        Ok(self.needed.iter().copied().find(|address| !own.contains(address)))
     }
 
     fn save(&mut self, stage: Stage) -> Result<()> {
         self.stage = stage;
         Ok(berth_pki::write_private(Path::new(RECORD), &serde_json::to_vec(self)?)?)
     }
+}
+
+fn own_addresses() -> Result<Vec<IpAddr>> {
+    Ok(network::addresses()?.iter().map(|(_, address)| address.addr()).collect())
 }
 
 /// Lets only one process change settings or disks, until the file is dropped.
@@ -83,27 +97,28 @@ pub(crate) fn begin(request: v1::ConfigureApplianceRequest) -> Result<()> {
         return Ok(());
     }
     ensure!(Trial::load_open()?.is_none(), "another change is being tried; confirm it, or wait until it is undone");
-    let [before, after] = plan(&Settings::parse(request.settings.as_bytes())?)?;
+    let configs =
+        [setup::CONTROLLER_CONFIG, "/etc/ceph/ceph.conf"].map(|path| fs::read_to_string(path).unwrap_or_default());
+    let needed = daemon_addresses::named_in(&configs.join("\n"), own_addresses()?);
+    let [before, after] = plan(&Settings::parse(request.settings.as_bytes())?, &needed)?;
     if request.dry_run {
         return Ok(());
     }
-    let mut trial = Trial { id: request.trial_id, seconds, stage: Stage::Ordered, before, after };
+    let mut trial = Trial { id: request.trial_id, seconds, stage: Stage::Ordered, before, after, needed };
     trial.save(Stage::Ordered)?;
     let started = command::output("systemctl", &["restart", "--no-block", "berth-settings.service"]);
     started.map(drop).or_else(|error| trial.save(Stage::Undone(format!("{error:#}"))))
 }
 
 /// The files before and after the change.
-fn plan(new: &Settings) -> Result<[Files; 2]> {
+fn plan(new: &Settings, needed: &[IpAddr]) -> Result<[Files; 2]> {
     let (etc, old) = (Path::new("/etc"), system_files::current_settings()?);
     let mut after = system_files::build(new, &network::interfaces(Path::new("/sys"))?)?;
     let mut before = system_files::read(etc)?;
-    let first = setup::own_address().ok();
-    let lost = daemon_addresses::lost([&old, new], first);
-    if let Some(first) = first.filter(|first| lost.contains(first) && Path::new(setup::CONTROLLER_CONFIG).exists()) {
-        bail!("the controller on this machine uses {first}, which the settings must keep");
+    let lost = daemon_addresses::lost([&old, new], setup::own_address().ok());
+    if let Some(address) = lost.iter().find(|address| needed.contains(address)) {
+        bail!("a controller or Ceph uses {address} on this machine, so the settings must keep it");
     }
-    daemon_addresses::check_ceph(&fs::read_to_string("/etc/ceph/ceph.conf").unwrap_or_default(), &lost)?;
     if let Ok(current) = berth_text::read_file(&etc.join(HOST_CONFIG)) {
         let changed = daemon_addresses::host_config(&current, [&old, new], &lost)?;
         if changed != current {
@@ -115,10 +130,12 @@ fn plan(new: &Settings) -> Result<[Files; 2]> {
 }
 
 pub(crate) fn confirm(id: &str) -> Result<()> {
+    // One that had to wait for the change has come over the old network.
+    let applied = Trial::load()?.filter(|trial| trial.stage == Stage::Applied).map(|trial| trial.id);
     let _lock = lock()?;
     let mut trial = Trial::load()?.context("no change waits for a confirmation")?;
     ensure!(id.is_empty() || id == trial.id, "another change was made meanwhile");
-    if trial.stage == Stage::Applied {
+    if trial.stage == Stage::Applied && applied.as_ref() == Some(&trial.id) && trial.missing_address()?.is_none() {
         let settings = system_files::current_settings()?;
         boot_partition::set_serial_port(&boot_partition::mount_point()?, &settings)?;
         trial.save(Stage::Confirmed)?;
@@ -126,8 +143,9 @@ pub(crate) fn confirm(id: &str) -> Result<()> {
     Ok(())
 }
 
-fn switch_to(files: &Files) -> Result<()> {
-    system_files::activate(&system_files::replace(Path::new("/etc"), files)?, files)?;
+fn switch(from: &Files, files: &Files) -> Result<()> {
+    system_files::replace(Path::new("/etc"), files)?;
+    system_files::activate(from, files)?;
     if files.contains_key(HOST_CONFIG) {
         command::output("systemctl", &["restart", "--no-block", "berth-hostd"])?;
     }
@@ -137,38 +155,40 @@ fn switch_to(files: &Files) -> Result<()> {
 /// `berth-appliance try-settings`, which systemd starts again if it fails.
 pub fn run() -> Result<()> {
     sleep(SETTLING_TIME);
-    let reason = match apply() {
-        Ok(seconds) => {
-            let deadline = Instant::now() + Duration::from_secs(seconds.into());
-            while Instant::now() < deadline {
-                if Trial::load_open()?.is_none() {
-                    return Ok(());
-                }
-                sleep(POLL_INTERVAL);
-            }
-            let finding = network::diagnose(&system_files::current_settings()?.network);
-            format!("no confirmation has arrived within {seconds} s; {finding}")
-        }
-        Err(error) => format!("{error:#}"),
-    };
+    let Some(id) = Trial::load_open()?.map(|trial| trial.id) else { return Ok(()) };
+    let Err(failure) = apply().and_then(|()| wait_for_confirmation()) else { return Ok(()) };
     let _lock = lock()?;
-    let Some(mut trial) = Trial::load_open()? else { return Ok(()) };
-    // From now on a confirmation must not count, even if this process ends.
-    trial.save(Stage::Ordered)?;
-    switch_to(&trial.before)?;
+    let Some(mut trial) = Trial::load_open()?.filter(|trial| trial.id == id) else { return Ok(()) };
+    let reason = format!("{failure:#}");
+    trial.save(Stage::Undoing(reason.clone()))?;
+    switch(&trial.after, &trial.before)?;
     trial.save(Stage::Undone(reason))
 }
 
-/// Returns the seconds to wait.
-fn apply() -> Result<u32> {
+fn apply() -> Result<()> {
     let _lock = lock()?;
-    let mut trial = Trial::load_open()?.context("no change is open")?;
-    if trial.stage == Stage::Ordered {
-        switch_to(&trial.after)?;
-        sleep(SETTLING_TIME);
-        trial.save(Stage::Applied)?;
+    let Some(mut trial) = Trial::load_open()?.filter(|trial| trial.stage == Stage::Ordered) else { return Ok(()) };
+    switch(&trial.before, &trial.after)?;
+    sleep(SETTLING_TIME);
+    trial.save(Stage::Applied)
+}
+
+fn wait_for_confirmation() -> Result<()> {
+    let started = Instant::now();
+    while let Some(trial) = Trial::load_open()? {
+        if let Stage::Undoing(reason) = trial.stage {
+            bail!(reason);
+        }
+        if started.elapsed().as_secs() >= trial.seconds.into() {
+            if let Some(address) = trial.missing_address()? {
+                bail!("it has lost {address}, which a controller or Ceph uses");
+            }
+            let finding = network::diagnose(&system_files::current_settings()?.network);
+            bail!("no confirmation has arrived within {} s; {finding}", trial.seconds);
+        }
+        sleep(POLL_INTERVAL);
     }
-    Ok(trial.seconds)
+    Ok(())
 }
 
 /// `berth-appliance undo-settings`, before the network starts.

@@ -42,9 +42,6 @@ fn mirror_outlives_both_of_its_first_disks() {
     site.run_berth("appliance replace-disk c1 /dev/vdc");
     site.wait_for("appliance show c1", "complete on /dev/vdb and /dev/vdc", 1);
 
-    // The first disk works again, and is out of date.
-    machine.power_cycle_with(|qemu| qemu);
-    site.wait_for("appliance show c1", "complete on /dev/vdb and /dev/vdc", 1);
     output(site.berth("cluster update --yes").arg(built("berth-1.1.update")));
     fs::write(site.path("c1.toml"), "serial_port = 'ttyS2,57600'\nnetwork.address = '10.0.0.1/24'").unwrap();
     site.run_berth("appliance configure c1 --file c1.toml");
@@ -52,9 +49,18 @@ fn mirror_outlives_both_of_its_first_disks() {
         .run_in_shell("until grep -qa ttyS2,57600 /dev/vdc1; do sleep 5; done; flock /run/berth-appliance.lock true");
 
     machine.power_off();
-    for disk in [machine.disk(), site.path("second")] {
-        File::create(disk).unwrap().set_len(16 << 30).unwrap();
-    }
+    // The stick is taken out.
+    fs::write(site.path("stick"), [0; 512]).unwrap();
+    let erase = |disk| File::create(disk).unwrap().set_len(16 << 30).unwrap();
+    fs::rename(site.path("third"), site.path("pulled")).unwrap();
+    erase(site.path("second"));
+    erase(site.path("third"));
+    machine.power_cycle_with(|qemu| qemu);
+    machine.wait_for_console("This disk of the mirror is out of date");
+
+    machine.power_off();
+    erase(machine.disk());
+    fs::rename(site.path("pulled"), site.path("third")).unwrap();
     machine.power_cycle_with(|qemu| qemu);
     site.wait_for("appliance show c1", "only on /dev/vdc", 1);
     site.wait_for("project list", "written-on-one-disk", 1);

@@ -114,6 +114,12 @@ fn create_network(
             "network {name} needs an interface of the hosts; create it, or choose another with --network {name}=OTHER"
         )));
     }
+    // Creating it needs more rights than a restore has.
+    if matches!(link.transport, Transport::Routed { .. }) {
+        return Err(refused(format!(
+            "network {name} is routed; create it, or choose another with --network {name}=OTHER"
+        )));
+    }
     let mut new = NewNetwork {
         uid: NetworkUid(uid),
         project: project.clone(),

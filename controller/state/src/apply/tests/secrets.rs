@@ -22,12 +22,12 @@ fn sealed_data(byte: u8) -> Sealed {
     Sealed { key_id: "k1".into(), nonce: vec![byte; 12], ciphertext: vec![byte; 20] }
 }
 
-fn create_secret(number: u128, size: Bytes) -> Body {
+pub(super) fn create_secret(number: u128, size: Bytes) -> Body {
     let (project, name) = (Name::default_project(), name(&format!("s{number}")));
     Body::CreateSecret { uid: secret_uid(number), project, name, labels: BTreeMap::new(), size, data: sealed_data(1) }
 }
 
-fn update_secret(number: u128, sealed_for: u128, size: Bytes) -> Body {
+pub(super) fn update_secret(number: u128, sealed_for: u128, size: Bytes) -> Body {
     let (project, name) = (Name::default_project(), name(&format!("s{number}")));
     Body::UpdateSecret { uid: secret_uid(sealed_for), project, name, size, data: sealed_data(2), expect: ANY_REVISION }
 }

@@ -1,12 +1,15 @@
 //! Provider networks beside hosts, options of NICs, BGP peers and the quota of outside addresses.
 
+use berth_model::Bytes;
 use berth_model::access::Right;
 use berth_model::network::{Addressing, BgpPeerSpec, BgpSession, LoadBalancerSpec, NetworkObjectSpec, Transport};
 use berth_model::project::QuotaResource;
+use berth_model::storage::SecretRef;
 use berth_model::testing::{NOW, name, operator_actor};
 
 use super::accounts::{create_account, create_role, grant, operator_bo};
 use super::network_objects::{assert_refused, create_balancer, provider, spec_in, world};
+use super::secrets::{create_secret, update_secret};
 use crate::record::{decode_batch, encode_batch};
 use crate::testing::network::{app, balancer, create_object, external_address, new_network};
 use crate::testing::{World, create_vm_command};
@@ -20,9 +23,13 @@ fn create_vm(number: u32, network: &str, (key, value): (&str, &str)) -> Body {
     create_vm_command(number, spec)
 }
 
-fn create_peer() -> Body {
+fn peer() -> BgpPeerSpec {
     let session = BgpSession { address: [192, 0, 2, 1].into(), asn: 65000, local_asn: 65001, has_bfd: true };
-    create_object("router", NetworkObjectSpec::BgpPeer(BgpPeerSpec { session, hosts: app("a"), password: None }))
+    BgpPeerSpec { session, hosts: app("a"), password: None }
+}
+
+fn create_peer() -> Body {
+    create_object("router", NetworkObjectSpec::BgpPeer(peer()))
 }
 
 fn create_routed_network() -> Body {
@@ -44,7 +51,10 @@ fn only_an_administrator_of_the_cluster_opens_the_site_to_guests() {
     world.apply_ok(create_role("all", Right::ALL));
     world.apply_ok(create_account("bo", [grant("all", Some("default"))]));
     let vms = (1..).zip(GRANTS).map(|(number, option)| create_vm(number, "lan", option));
-    for body in vms.chain([create_peer(), create_routed_network()]) {
+    world.apply_ok(create_secret(1, Bytes(8)));
+    let password = Some(SecretRef { project: name("default"), name: name("s1") });
+    let with_password = create_object("router", NetworkObjectSpec::BgpPeer(BgpPeerSpec { password, ..peer() }));
+    for body in vms.chain([with_password, update_secret(1, 1, Bytes(8)), create_routed_network()]) {
         let refusal = world.apply_command(None, operator_bo(), body.clone()).result.unwrap_err().to_string();
         assert!(refusal.contains("host.update"), "{refusal}");
         world.apply_ok(body);
@@ -82,4 +92,17 @@ fn commands_are_stored_and_need_cluster_version_4() {
             Batch { proposed_at: NOW, commands: vec![Command { request: None, actor: operator_actor(), body }] };
         assert_eq!(decode_batch(&encode_batch(&batch).unwrap()).unwrap(), batch);
     }
+}
+
+#[test]
+fn chosen_mac_address_displaces_no_other() {
+    let create = |number, mac: &str| {
+        let mut spec = spec_in("lan", None);
+        spec.nics[0].mac = mac.parse().ok();
+        create_vm_command(number, spec)
+    };
+    let mut world = world_with_lan();
+    world.apply_ok(create(1, "52:54:00:00:00:01"));
+    assert_refused(&mut world, create(2, "52:55:00:01:00:01"), "cannot tell");
+    world.apply_ok(create(2, "52:55:00:01:00:02"));
 }
