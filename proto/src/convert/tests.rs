@@ -154,8 +154,8 @@ fn reflection_lists_every_service() {
         [
             "AccessService",
             "AccountService",
-            "ApplianceService",
             "AgentService",
+            "ApplianceService",
             "BackupService",
             "BrowseService",
             "CephService",

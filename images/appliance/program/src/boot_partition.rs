@@ -71,7 +71,7 @@ pub(crate) fn set_boot_entries(disks: &[String]) -> Result<()> {
 }
 
 /// Mounts the partition of a disk that is up to date, and returns those disks with that one first.
-fn mount_current(mut complete: Vec<String>) -> Result<Vec<String>> {
+pub(crate) fn mount_current(mut complete: Vec<String>) -> Result<Vec<String>> {
     let mounts = fs::read_to_string("/proc/mounts")?;
     let mounted = mounts.lines().find_map(|line| Some(line.split_once(&format!(" {MOUNT_POINT} "))?.0));
     // The boot loader has counted this start in its own partition.

@@ -40,10 +40,18 @@ impl State {
 
 /// None if the system is on one disk by design.
 pub(crate) fn state() -> Result<Option<State>> {
-    let Ok(entries) = fs::read_dir(format!("{SYSFS}/md")) else { return Ok(None) };
+    read_state(&Path::new(SYSFS).join("md"))
+}
+
+fn read_state(directory: &Path) -> Result<Option<State>> {
+    let Ok(entries) = fs::read_dir(directory) else { return Ok(None) };
     let mut state = State::default();
     for entry in entries {
         let half = entry?.path();
+        // Each half also has a link with its number.
+        if half.is_symlink() {
+            continue;
+        }
         // The link of a disk that was pulled leads nowhere.
         let Ok(partition) = fs::canonicalize(half.join("block")) else { continue };
         let name = partition.parent().and_then(Path::file_name).context("a partition has a disk")?;
@@ -129,6 +137,7 @@ pub(crate) fn replace_disk(request: &v1::ReplaceSystemDiskRequest, luns: &[Strin
     ensure!(erase.is_empty() || erase == device, "erase must name the same disk again, {device}");
     let _lock = trial::lock()?;
     let state = state()?.context("this machine was installed without a mirror")?;
+    boot_partition::mount_current(state.complete.clone())?;
     for gone in ["failed", "detached"] {
         command::output("mdadm", &[DEVICE, "--fail", "detached", "--remove", gone])?;
     }
@@ -164,4 +173,28 @@ fn check_unused(disk: &Device, luns: &[String]) -> Result<()> {
     ensure!(!of_lvm.any(|path| disk.contains(Path::new(path))), "{} belongs to a volume group", disk.path);
     let exclusive = File::options().read(true).custom_flags(nix::libc::O_EXCL).open(&disk.path);
     exclusive.map(drop).with_context(|| format!("{} is in use", disk.path))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn each_working_half_counts_once() {
+        let sysfs = tempfile::tempdir().unwrap();
+        for (number, (disk, flags)) in
+            [("sda", "faulty,in_sync"), ("sdb", "in_sync"), ("sdc", "spare")].iter().enumerate()
+        {
+            let [half, partition, link] = [format!("dev-{disk}2"), format!("{disk}/{disk}2"), format!("rd{number}")]
+                .map(|path| sysfs.path().join(path));
+            [&half, &partition].into_iter().try_for_each(fs::create_dir_all).unwrap();
+            fs::write(half.join("state"), flags).unwrap();
+            symlink(partition, half.join("block")).unwrap();
+            symlink(half, link).unwrap();
+        }
+        let expected = State { complete: vec!["/dev/sdb".into()], filling: Some("/dev/sdc".into()) };
+        assert_eq!(read_state(sysfs.path()).unwrap(), Some(expected));
+    }
 }

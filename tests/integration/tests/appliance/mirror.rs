@@ -31,6 +31,8 @@ fn mirror_outlives_both_of_its_first_disks() {
     ];
     let mut machine = Machine::new(&site, "c1", &devices);
     machine.power_cycle_with(|qemu| qemu);
+    machine.wait_for_console("Installed.");
+    machine.power_cycle_with(|qemu| qemu);
     machine.wait_for_console("berth-controller  active");
     site.wait_for("appliance show c1", "complete on /dev/vda and /dev/vdb", 1);
 
