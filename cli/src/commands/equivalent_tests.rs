@@ -51,6 +51,7 @@ fn answer(method: &str, exists: bool) -> Result<Vec<u8>, tonic::Status> {
         "GetClusterMobility" => {
             message!(ClusterMobilityAnswer { spec: v1::ClusterMobilitySpec::default() }).encode_to_vec()
         }
+        "GetStatus" => v1::ClusterStatus { cluster_version: 4, ..Default::default() }.encode_to_vec(),
         _ if !exists && method.starts_with("Get") => return Err(to_status(Code::NotFound, "BE-2002", "none", None)),
         "GetVm" => message!(VmAnswer { vm: message!(Vm { meta: meta }) }).encode_to_vec(),
         "GetVolume" => message!(VolumeAnswer { volume: message!(Volume { meta: meta }) }).encode_to_vec(),

@@ -130,7 +130,7 @@ pub(crate) fn stop() -> Result<()> {
     Ok(())
 }
 
-/// `luns`: paths of the devices of pools.
+/// `luns`: the devices of pools, by name or path.
 pub(crate) fn replace_disk(request: &v1::ReplaceSystemDiskRequest, luns: &[String]) -> Result<()> {
     let v1::ReplaceSystemDiskRequest { device, erase, .. } = request;
     ensure!(device.starts_with("/dev/"), "name the disk by its path, such as /dev/sdb");
@@ -165,7 +165,8 @@ pub(crate) fn replace_disk(request: &v1::ReplaceSystemDiskRequest, luns: &[Strin
 
 fn check_unused(disk: &Device, luns: &[String]) -> Result<()> {
     let of_ceph = fs::read_dir("/var/lib/ceph/osd").into_iter().flatten().flatten().map(|osd| osd.path().join("block"));
-    for used in luns.iter().map(Into::into).chain(of_ceph).flat_map(fs::canonicalize) {
+    for used in luns.iter().map(|lun| Path::new("/dev/disk/by-id").join(lun)).chain(of_ceph).flat_map(fs::canonicalize)
+    {
         ensure!(!disk.contains(&used), "{} belongs to a pool", disk.path);
     }
     let own_volumes = fs::read_to_string("/etc/lvm/devices/system.devices").unwrap_or_default();

@@ -91,8 +91,10 @@ pub(crate) fn diagnose(network: &Network) -> String {
         _ = UdpSocket::bind((own.addr(), 0)).and_then(|socket| socket.send_to(&[], (gateway, 9)));
         std::thread::sleep(PROBE_TIME);
     }
+    let device = addresses().into_iter().flatten().find(|(_, address)| *address == own).unwrap_or_default().0;
     let answers = |addresses: String| {
-        command::output("ip", &["neighbour", "show", "to", &addresses]).is_ok_and(|text| text.contains("lladdr"))
+        command::output("ip", &["neighbour", "show", "dev", &device, "to", &addresses])
+            .is_ok_and(|text| text.contains("lladdr"))
     };
     match (network.gateway, network.mtu) {
         _ if !answers(own.trunc().to_string()) => format!("nobody in {} answers {place}", own.trunc()),

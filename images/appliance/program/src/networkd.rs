@@ -13,7 +13,8 @@ use crate::system_files::{Files, NETWORK_DIR};
 const DEFAULT_MTU: u16 = 1500;
 const ANY_PORT: &str = "Type=ether\nKind=!*";
 const NOT_AWAITED: &str = "[Link]\nRequiredForOnline=no\n";
-const NO_ADDRESS: &str = "[Network]\nLinkLocalAddressing=no\nIPv6AcceptRA=no\n";
+/// Without the filter, the device would answer for the addresses of the others.
+const NO_ADDRESS: &str = "[Network]\nLinkLocalAddressing=no\nIPv6AcceptRA=no\nIPv4ReversePathFilter=strict\n";
 /// The host daemon may make such a device a port of its own bridge.
 const FOR_GUESTS: &str = "KeepMaster=yes\n";
 

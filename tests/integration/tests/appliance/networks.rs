@@ -57,11 +57,11 @@ fn network_changes_and_bad_changes_are_undone() {
     // A port that delays the start makes the unit fail that waits for it.
     machine.run_in_shell("systemctl is-system-running --wait && ip link show vlan-fast | grep 'mtu 9000'");
     machine.run_in_shell("vtysh -c 'show daemons' | grep 'bgpd.*bfdd'");
+    site.wait_for("host show h1 --output json", "VersionsSupported", 1);
+    site.wait_for("appliance show h1", "no cable", 1);
     let shown = output(&mut site.berth("appliance show h1"));
-    assert!(
-        shown.contains("10.0.0.1/24 on br0") && shown.contains("no cable") && !shown.contains("10.0.2."),
-        "{shown}"
-    );
+    assert!(shown.contains("10.0.0.1/24 on br0") && !shown.contains("10.0.2."), "{shown}");
+    let original = output(&mut site.berth("appliance show h1 --settings"));
     site.run_berth(
         "network create lan --interface br0 --subnet 10.0.0.0/24 --range 10.0.0.50-10.0.0.50 --gateway 10.0.0.254",
     );
@@ -74,7 +74,6 @@ fn network_changes_and_bad_changes_are_undone() {
         fs::write(site.path("h1.toml"), settings).unwrap();
         site.program("berth", &format!("appliance configure h1 --file h1.toml {options}"))
     };
-    let original = output(&mut site.berth("appliance show h1 --settings"));
     let refused = configure(&format!("{SETTINGS}network.vlan = 5"), "--undo-after 30s").output().unwrap();
     let message = String::from_utf8_lossy(&refused.stderr);
     assert!(message.contains("has undone the change") && message.contains("answers in VLAN 5"), "{message}");
@@ -88,7 +87,7 @@ fn network_changes_and_bad_changes_are_undone() {
     assert!(!configure(SETTINGS, "").status().unwrap().success(), "one change at a time");
     start(&mut machine);
     site.wait_for("appliance show h1", "has restarted before a confirmation", 1);
-    assert_eq!(output(&mut site.berth("appliance show h1 --settings")), original);
+    site.wait_for("appliance show h1 --settings", &original, 1);
     guest_answers();
 
     output(&mut configure(
