@@ -67,14 +67,9 @@ pub(super) async fn run(mut session: Session<'_>, verb: ApplianceVerb) -> Result
 }
 
 async fn show(mut session: Session<'_>, name: String, only_settings: bool) -> Result<ExitStatus, Failure> {
-    let request = v1::GetApplianceRequest { name: name.clone() };
+    let request = v1::GetApplianceRequest { name };
     let view =
         ApplianceView::from(send!(session, &RequestKind::Read, ApplianceServiceClient::new, get_appliance, request)?);
-    if only_settings && view.settings.is_empty() {
-        return Err(Failure::failed(format!("the installer of {name} has not kept its settings"))
-            .code("BE-6031")
-            .hint(format!("write them anew; 'berth appliance show {name}' has its ports and addresses")));
-    }
     session.print(&view, |style| {
         if only_settings { view.settings.clone() } else { render::appliance::details(&view, style) }
     })?;

@@ -18,6 +18,7 @@ pub(crate) fn details(appliance: &ApplianceView, style: Style) -> String {
     if let Some(trial) = &appliance.trial {
         let state = match (trial.confirmed, trial.undone_because.as_str()) {
             (true, _) => "confirmed".to_owned(),
+            (false, "") if !trial.applied => "is being applied".to_owned(),
             (false, "") => "waits for its confirmation".to_owned(),
             (false, reason) => format!("undone: {}", single_line(reason)),
         };

@@ -109,6 +109,8 @@ impl Receiver {
         let result = self.directory.join(RESULT);
         remove_if_exists(&result)?;
         self.keep_as(UPDATE)?;
+        // Whoever closes the file last waits until its blocks are freed, and the answer must leave before the restart.
+        drop(self);
         let deadline = Instant::now() + INSTALL_TIMEOUT;
         while !result.exists() {
             ensure!(Instant::now() < deadline, "the installation takes too long; see the log of berth-update.service");

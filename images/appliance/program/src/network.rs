@@ -72,6 +72,27 @@ fn parse_addresses(text: &str) -> Result<Vec<(String, IpNet)>> {
     Ok(addresses)
 }
 
+/// Whether a machine on one of the current links has this address.
+pub(crate) fn is_taken(address: IpAddr) -> Result<bool> {
+    let own = addresses()?;
+    let link = own.iter().find(|(_, own)| own.contains(&address) && own.addr() != address);
+    let Some((device, own)) = link else { return Ok(false) };
+    _ = command::output("ip", &["neighbour", "delete", &address.to_string(), "dev", device]);
+    ask_for(address, own.addr());
+    Ok(has_answered(device, &address.to_string()))
+}
+
+/// Makes the kernel look for a neighbour. The port discards what it gets.
+fn ask_for(neighbour: IpAddr, own: IpAddr) {
+    _ = UdpSocket::bind((own, 0)).and_then(|socket| socket.send_to(&[], (neighbour, 9)));
+    std::thread::sleep(PROBE_TIME);
+}
+
+fn has_answered(device: &str, addresses: &str) -> bool {
+    command::output("ip", &["neighbour", "show", "dev", device, "to", addresses])
+        .is_ok_and(|text| text.contains("lladdr"))
+}
+
 /// The most likely reason for which nobody reaches this machine on a network that it has set up.
 pub(crate) fn diagnose(network: &Network) -> String {
     let ports = interfaces(Path::new("/sys")).unwrap_or_default();
@@ -87,16 +108,14 @@ pub(crate) fn diagnose(network: &Network) -> String {
     let place = network.vlan.map_or_else(|| "without a VLAN".to_owned(), |vlan| format!("in VLAN {vlan}"));
     let Some(own) = network.static_address() else { return format!("check which address DHCP gives it {place}") };
     if let Some(gateway) = network.gateway {
-        // Makes the kernel ask for the gateway. The port discards what it gets.
-        _ = UdpSocket::bind((own.addr(), 0)).and_then(|socket| socket.send_to(&[], (gateway, 9)));
-        std::thread::sleep(PROBE_TIME);
+        ask_for(gateway, own.addr());
     }
     let device = addresses().into_iter().flatten().find(|(_, address)| *address == own).unwrap_or_default().0;
-    let answers = |addresses: String| {
-        command::output("ip", &["neighbour", "show", "dev", &device, "to", &addresses])
-            .is_ok_and(|text| text.contains("lladdr"))
-    };
+    let answers = |addresses: String| has_answered(&device, &addresses);
     match (network.gateway, network.mtu) {
+        (None, _) if !answers(own.trunc().to_string()) => {
+            format!("it has no gateway, so it reaches only {}, and nobody answers there {place}", own.trunc())
+        }
         _ if !answers(own.trunc().to_string()) => format!("nobody in {} answers {place}", own.trunc()),
         (Some(gateway), _) if !answers(gateway.to_string()) => format!("the gateway {gateway} does not answer"),
         (_, Some(mtu)) => format!("its neighbours answer, but a switch may not pass an MTU of {mtu}"),

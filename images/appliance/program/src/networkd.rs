@@ -73,7 +73,7 @@ fn links<'a>(settings: &'a Settings, interfaces: &[Interface]) -> Result<Vec<Lin
         let has_same_ports = ports.len() == link.ports.len() && ports.iter().all(|port| link.ports.contains(port));
         ensure!(
             ports.is_empty() || has_same_ports,
-            "{key}: {owner} uses one of its interfaces; name the same ones or others"
+            "{key}: some of its ports belong to [{owner}]; name all ports of that link, or none of them"
         );
         let combined = (*first).clone().with(network.clone());
         let is_same = combined.bridge == first.bridge && combined.bond_options(&key)? == first.bond_options(owner)?;
@@ -227,7 +227,10 @@ mod tests {
             ("network.lacp_rate = 'fast'", "needs a bond of the mode 802.3ad"),
             ("network.bridge = 'berth1'", "must begin with br"),
             ("networks.a.interface = 'eth0'", "networks.a: there is no interface \"eth0\""),
-            ("networks.a.interface = 'eno1'", "network uses one of its interfaces"),
+            ("networks.a.interface = 'eno1'", "ports belong to [network]"),
+            ("network.gateway = '10.0.0.1'", "the address of this machine"),
+            ("networks.a.address = '10.1.0.255/24'", "first or last address"),
+            ("time_servers = ['10.0.0.256']", "neither a name nor an address"),
             ("networks.a.address = '10.1.0.1/24'", "another interface or another VLAN"),
             ("networks.a = { vlan = 2, address = '10.0.0.2/16' }", "overlaps the subnet of network"),
             ("networks.a = { vlan = 2, mtu = 9000 }", "network.mtu: must be 9000"),

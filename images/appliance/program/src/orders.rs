@@ -40,7 +40,7 @@ fn execute(order: v1::ApplianceOrder) -> Result<v1::Appliance> {
         connected: port.has_carrier,
     };
     Ok(v1::Appliance {
-        settings: system_files::read(Path::new("/etc"))?.remove(SETTINGS_FILE).unwrap_or_default(),
+        settings: settings_text()?,
         ports: network::interfaces(Path::new("/sys"))?.into_iter().map(port).collect(),
         addresses: network::addresses()?.iter().map(|(device, address)| format!("{address} on {device}")).collect(),
         disks: disks::list()?.iter().map(Device::description).collect(),
@@ -50,4 +50,16 @@ fn execute(order: v1::ApplianceOrder) -> Result<v1::Appliance> {
         }),
         trial: trial::describe()?,
     })
+}
+
+fn settings_text() -> Result<String> {
+    let mut files = system_files::read(Path::new("/etc"))?;
+    if let Some(text) = files.remove(SETTINGS_FILE) {
+        return Ok(text);
+    }
+    let lines: Vec<_> = files.values().flat_map(|text| text.lines()).collect();
+    Ok(format!(
+        "# An earlier installer has left only these files. Write settings that do the same.\n# {}\n",
+        lines.join("\n# ")
+    ))
 }

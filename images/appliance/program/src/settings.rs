@@ -86,8 +86,9 @@ impl Settings {
     pub(crate) fn check(&self) -> Result<()> {
         self.serial_port_and_speed()?;
         for server in self.time_servers.iter().flatten() {
+            let is_name_or_address = server.contains(char::is_alphabetic) || server.parse::<IpAddr>().is_ok();
             let is_plain = server.chars().all(|letter| letter.is_ascii_alphanumeric() || ".-:".contains(letter));
-            ensure!(is_plain && !server.is_empty(), "time_servers: {server:?} is neither a name nor an address");
+            ensure!(is_plain && is_name_or_address, "time_servers: {server:?} is neither a name nor an address");
         }
         for name in self.networks.keys() {
             ensure!(
@@ -119,6 +120,9 @@ impl Settings {
                 ensure!(network.routes.is_none(), "{key}.routes: needs a fixed address");
                 continue;
             };
+            let is_edge = own.prefix_len() < 31 && [own.network(), own.broadcast()].contains(&own.addr());
+            ensure!(!is_edge, "{key}.address: {own} is the first or last address of its subnet");
+            ensure!(network.gateway != Some(own.addr()), "{key}.gateway: that is the address of this machine");
             if let Some((other, _)) = subnets.iter().find(|(_, other)| other.contains(&own) || own.contains(other)) {
                 bail!("{key}.address: {own} overlaps the subnet of {other}");
             }
@@ -186,7 +190,9 @@ impl Network {
 
     fn check(&self, key: &str) -> Result<()> {
         if let Some(text) = self.address.as_ref().filter(|_| !self.uses_dhcp() && self.static_address().is_none()) {
-            bail!("{key}.address: {text:?} is neither \"dhcp\" nor an address such as \"10.0.0.11/24\"");
+            bail!(
+                "{key}.address: {text:?} is neither \"dhcp\" nor an address with its prefix length, such as \"10.0.0.11/24\""
+            );
         }
         for interface in self.interface.iter().chain(self.bond.iter().flatten()) {
             let is_valid = interface.parse::<InterfaceName>().is_ok() || parse_mac(interface).is_ok();

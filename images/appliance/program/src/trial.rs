@@ -96,7 +96,7 @@ pub(crate) fn begin(request: v1::ConfigureApplianceRequest) -> Result<()> {
     if Trial::load()?.is_some_and(|last| last.id == request.trial_id) {
         return Ok(());
     }
-    ensure!(Trial::load_open()?.is_none(), "another change is being tried; confirm it, or wait until it is undone");
+    ensure!(Trial::load_open()?.is_none(), "another change is being tried; wait until it is confirmed or undone");
     let configs =
         [setup::CONTROLLER_CONFIG, "/etc/ceph/ceph.conf"].map(|path| fs::read_to_string(path).unwrap_or_default());
     let needed = daemon_addresses::named_in(&configs.join("\n"), own_addresses()?);
@@ -115,6 +115,9 @@ fn plan(new: &Settings, needed: &[IpAddr]) -> Result<[Files; 2]> {
     let (etc, old) = (Path::new("/etc"), system_files::current_settings()?);
     let mut after = system_files::build(new, &network::interfaces(Path::new("/sys"))?)?;
     let mut before = system_files::read(etc)?;
+    for address in new.all_networks().filter_map(|(_, network)| network.static_address()) {
+        ensure!(!network::is_taken(address.addr())?, "another machine has the address {}", address.addr());
+    }
     let lost = daemon_addresses::lost([&old, new], setup::own_address().ok());
     if let Some(address) = lost.iter().find(|address| needed.contains(address)) {
         bail!("a controller or Ceph uses {address} on this machine, so the settings must keep it");

@@ -44,6 +44,10 @@ fn mirror_outlives_both_of_its_first_disks() {
     site.run_berth("appliance replace-disk c1 /dev/vdc");
     site.wait_for("appliance show c1", "complete on /dev/vdb and /dev/vdc", 1);
 
+    // The first disk works again, and is out of date.
+    machine.run_in_shell("until test ! -s /run/berth-mirror; do sleep 5; done");
+    machine.power_cycle_with(|qemu| qemu);
+    site.wait_for("appliance show c1", "complete on /dev/vdb and /dev/vdc", 1);
     output(site.berth("cluster update --yes").arg(built("berth-1.1.update")));
     fs::write(site.path("c1.toml"), "serial_port = 'ttyS2,57600'\nnetwork.address = '10.0.0.1/24'").unwrap();
     site.run_berth("appliance configure c1 --file c1.toml");
