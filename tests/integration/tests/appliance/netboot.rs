@@ -93,4 +93,5 @@ fn installer_refuses_bad_answers_then_joins_by_token() {
     machine.power_cycle();
     machine.wait_for_console("berth-hostd       active");
     site.run_vm();
+    machine.run_in_shell("systemctl is-active frr");
 }

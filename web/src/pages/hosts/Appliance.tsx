@@ -10,9 +10,21 @@ import * as read from "../shared/read";
 function Configure({ name, settings, onClose }: Closable & { name: string; settings: string }) {
   const { values, bind } = useFields({ settings });
   return (
-    <ChangeForm title={`Settings of ${name}`} submit="Try" done={`${name} tries the settings`} method={ApplianceService.method.configureAppliance}
-      request={() => ({ name, settings: read.text(values.settings) })} onClose={onClose}>
-      <TextArea required rows={16} label="Settings" hint="Drain the host first. It undoes the change unless you keep it within two minutes." {...bind("settings")} />
+    <ChangeForm
+      title={`Settings of ${name}`}
+      submit="Try"
+      done={`${name} tries the settings`}
+      method={ApplianceService.method.configureAppliance}
+      request={() => ({ name, settings: read.text(values.settings) })}
+      onClose={onClose}
+    >
+      <TextArea
+        required
+        rows={16}
+        label="Settings"
+        hint="Drain the host first. It undoes the change unless you keep it within two minutes."
+        {...bind("settings")}
+      />
     </ChangeForm>
   );
 }
@@ -20,8 +32,14 @@ function Configure({ name, settings, onClose }: Closable & { name: string; setti
 function ReplaceDisk({ name, onClose }: Closable & { name: string }) {
   const { values, bind } = useFields({ device: "", erase: "" });
   return (
-    <ChangeForm title={`Replace a system disk of ${name}`} submit="Replace" done={`${name} copies its system`} method={ApplianceService.method.replaceSystemDisk}
-      request={() => ({ name, device: read.text(values.device), erase: values.erase.trim() })} onClose={onClose}>
+    <ChangeForm
+      title={`Replace a system disk of ${name}`}
+      submit="Replace"
+      done={`${name} copies its system`}
+      method={ApplianceService.method.replaceSystemDisk}
+      request={() => ({ name, device: read.text(values.device), erase: values.erase.trim() })}
+      onClose={onClose}
+    >
       <TextField mono required label="New disk" placeholder="/dev/sdb" {...bind("device")} />
       <TextField mono label="Erase" hint="Type its path again to destroy what it holds." {...bind("erase")} />
     </ChangeForm>
@@ -31,7 +49,11 @@ function ReplaceDisk({ name, onClose }: Closable & { name: string }) {
 function Trial({ name, trial }: { name: string; trial: SettingsTrial }) {
   const run = useAction();
   if (trial.undoneBecause) {
-    return <Notice tone="warn" title="The last change was undone">{sentence(trial.undoneBecause)}</Notice>;
+    return (
+      <Notice tone="warn" title="The last change was undone">
+        {sentence(trial.undoneBecause)}
+      </Notice>
+    );
   }
   const keep = async () => {
     const answer = await call(ApplianceService.method.confirmAppliance, { name, trialId: trial.id });
@@ -39,7 +61,9 @@ function Trial({ name, trial }: { name: string; trial: SettingsTrial }) {
   };
   return (
     <Notice tone="warn" title="New settings are being tried">
-      <Button disabled={!trial.applied} onClick={() => void run(`${name} keeps the settings`, keep)}>Keep them</Button>
+      <Button disabled={!trial.applied} onClick={() => void run(`${name} keeps the settings`, keep)}>
+        Keep them
+      </Button>
     </Notice>
   );
 }
@@ -53,17 +77,37 @@ export function Appliance({ name }: { name: string }) {
       {({ settings, ports, addresses, disks, mirror, trial }) => (
         <>
           {trial && !trial.confirmed && <Trial name={name} trial={trial} />}
-          <Card title="Network" actions={can("cluster.update", "") && <Button onClick={opener(Configure, { name, settings })}>Change</Button>}>
-            <Properties items={[
-              ["Addresses", lines(addresses)],
-              ["Ports", lines(ports.map((port) => `${port.name} (${port.mac}): ${port.connected ? "connected" : "no cable"}`))],
-            ]} />
+          <Card
+            title="Network"
+            actions={
+              can("cluster.update", "") && <Button onClick={opener(Configure, { name, settings })}>Change</Button>
+            }
+          >
+            <Properties
+              items={[
+                ["Addresses", lines(addresses)],
+                [
+                  "Ports",
+                  lines(
+                    ports.map((port) => `${port.name} (${port.mac}): ${port.connected ? "connected" : "no cable"}`),
+                  ),
+                ],
+              ]}
+            />
           </Card>
-          <Card title="Disks" actions={can("cluster.update", "") && !!mirror?.problem && <Button onClick={opener(ReplaceDisk, { name })}>Replace a disk</Button>}>
-            <Properties items={[
-              ["Disks", lines(disks)],
-              ["Mirror", mirror ? sentence(mirror.problem || `complete on ${mirror.disks.join(" and ")}`) : "None"],
-            ]} />
+          <Card
+            title="Disks"
+            actions={
+              can("cluster.update", "") &&
+              !!mirror?.problem && <Button onClick={opener(ReplaceDisk, { name })}>Replace a disk</Button>
+            }
+          >
+            <Properties
+              items={[
+                ["Disks", lines(disks)],
+                ["Mirror", mirror ? sentence(mirror.problem || `complete on ${mirror.disks.join(" and ")}`) : "None"],
+              ]}
+            />
           </Card>
         </>
       )}

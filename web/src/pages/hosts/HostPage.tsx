@@ -223,7 +223,7 @@ export default function HostPage() {
         { label: "Overview", href: hostPath(name) },
         can("vm.read") && { label: "VMs", href: hostPath(name, "vms"), count: host?.use?.vms },
         { label: "Usage", href: hostPath(name, "usage") },
-isAppliance && can("cluster.read", "") && { label: "System", href: hostPath(name, "system") },
+        isAppliance && can("cluster.read", "") && { label: "System", href: hostPath(name, "system") },
         { label: "Events", href: hostPath(name, "events") },
       ]}
     >

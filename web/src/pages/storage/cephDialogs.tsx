@@ -6,7 +6,14 @@ import { HostField, NameField, SizeField } from "../shared/fields";
 import * as read from "../shared/read";
 
 export function InitCeph({ onClose }: Closable) {
-  const { values, bind } = useFields({ hosts: "", pool: "ceph", failureDomain: "host", network: "", replication: "", memory: "5GiB" });
+  const { values, bind } = useFields({
+    hosts: "",
+    pool: "ceph",
+    failureDomain: "host",
+    network: "",
+    replication: "",
+    memory: "5GiB",
+  });
   return (
     <ChangeForm
       title="Set up Ceph"
@@ -18,7 +25,8 @@ export function InitCeph({ onClose }: Closable) {
         spec: {
           pool: read.name(values.pool),
           failureDomain: values.failureDomain,
-          network: values.network.trim(),replicationNetwork: values.replication.trim(),
+          network: values.network.trim(),
+          replicationNetwork: values.replication.trim(),
           diskMemoryBytes: read.size(values.memory),
         },
       })}
@@ -45,9 +53,9 @@ export function InitCeph({ onClose }: Closable) {
       </FieldRow>
       <FieldRow>
         <TextField mono label="Subnet" hint="Empty uses the addresses of the hosts." {...bind("network")} />
-<TextField mono label="Replication network" hint="Empty uses the same subnet." {...bind("replication")} />
-</FieldRow>
-<SizeField required label="Memory for each disk" {...bind("memory")} />
+        <TextField mono label="Replication network" hint="Empty uses the same subnet." {...bind("replication")} />
+      </FieldRow>
+      <SizeField required label="Memory for each disk" {...bind("memory")} />
     </ChangeForm>
   );
 }
