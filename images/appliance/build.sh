@@ -68,11 +68,13 @@ ukify inspect "$kernel" --section=.linux:binary@netboot/linux --section=.initrd:
 # The kernel expects each further archive at a multiple of four bytes.
 truncate -s %4 netboot/initrd
 cp --sparse=always "$medium" berth-medium
-echo berth-medium | cpio --quiet --create --format=newc | zstd --quiet --fast --threads=0 >> netboot/initrd
+# The initial RAM disk gets only half of the free memory, and cpio would fill the holes.
+tar --create --sparse --file berth-medium.tar berth-medium
+echo berth-medium.tar | cpio --quiet --create --format=newc | zstd --quiet --fast --threads=0 >> netboot/initrd
 cat > netboot/boot.ipxe <<SCRIPT
 #!ipxe
 kernel linux initrd=initrd $(tr -d '\0' < cmdline) $installer
 initrd initrd
 boot
 SCRIPT
-rm berth-medium cmdline
+rm berth-medium berth-medium.tar cmdline

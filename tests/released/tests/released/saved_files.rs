@@ -102,6 +102,9 @@ fn kinds(dir: &Path) -> Vec<Kind> {
         ("berth-install.toml", format!("role = 'host'\nssh_keys = ['{}']\n", SSH_KEY.trim()), |path| {
             shown(berth_appliance::answers::Answers::parse(&fs::read(path)?, &[]))
         }),
+        ("settings.toml", "serial_port = 'ttyS1'\n[network]\naddress = 'dhcp'\n".to_owned(), |path| {
+            shown(berth_appliance::settings::Settings::parse(&fs::read(path)?))
+        }),
         ("ca.pem", written("ca.pem"), credentials),
         ("cert.pem", written("cert.pem"), credentials),
         ("key.pem", written("key.pem"), credentials),

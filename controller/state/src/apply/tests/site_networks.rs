@@ -1,16 +1,19 @@
 //! Provider networks beside hosts, options of NICs, BGP peers and the quota of outside addresses.
 
-use berth_model::Bytes;
 use berth_model::access::Right;
+use berth_model::ceph::CephSpec;
 use berth_model::network::{Addressing, BgpPeerSpec, BgpSession, LoadBalancerSpec, NetworkObjectSpec, Transport};
 use berth_model::project::QuotaResource;
 use berth_model::storage::SecretRef;
 use berth_model::testing::{NOW, name, operator_actor};
+use berth_model::{Bytes, Uid};
 
 use super::accounts::{create_account, create_role, grant, operator_bo};
 use super::network_objects::{assert_refused, create_balancer, provider, spec_in, world};
 use super::secrets::{create_secret, update_secret};
+use crate::ceph::CephCommand;
 use crate::record::{decode_batch, encode_batch};
+use crate::testing::ceph::ceph_spec;
 use crate::testing::network::{app, balancer, create_object, external_address, new_network};
 use crate::testing::{World, create_vm_command};
 use crate::{Batch, Body, Command, LabelChanges, Precondition};
@@ -86,7 +89,12 @@ fn quota_counts_only_addresses_from_pools() {
 #[test]
 fn commands_are_stored_and_need_cluster_version_4() {
     let options = GRANTS.into_iter().chain([("link", "down"), ("rate", "1Gbit"), ("max-connections", "9")]);
-    for body in options.map(|option| create_vm(1, "lan", option)).chain([create_peer(), create_routed_network()]) {
+    let spec = CephSpec { replication_network: "10.9.0.0/24".parse().ok(), ..ceph_spec() };
+    let ceph =
+        CephCommand::Init { uid: Uid::from_bits(1), spec, monitors: Vec::new(), expect: Precondition::default() };
+    for body in
+        options.map(|option| create_vm(1, "lan", option)).chain([ceph.into(), create_peer(), create_routed_network()])
+    {
         assert_eq!(body.required_cluster_version(), 4);
         let batch =
             Batch { proposed_at: NOW, commands: vec![Command { request: None, actor: operator_actor(), body }] };
