@@ -35,7 +35,8 @@ struct Guest<'a> {
 impl<'a> Guest<'a> {
     /// `more` are further arguments of `berth vm create`.
     async fn create(world: &'a World, name: &'static str, host: &'static str, more: &str) -> Self {
-        let user_data = world.lab().state_dir().join("user-data");
+        // Guests are created at once, and a command would find a shared file empty while the next writes it.
+        let user_data = world.lab().state_dir().join(format!("user-data-{name}"));
         std::fs::write(&user_data, USER_DATA).unwrap();
         let line = format!(
             "vm create {name} --image tiny --cpus 1 --memory 128MiB --performance density --on-hosts name={host} \
