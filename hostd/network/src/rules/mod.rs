@@ -123,13 +123,18 @@ fn bridge_table(values: &DesiredNetworks, has_br_netfilter: bool) -> Table {
     let nothing = DesiredNetworks::default();
     policy::add_policies(&mut table, if has_br_netfilter { &nothing } else { values });
     // A device without a chain is no longer, or not yet, in use.
-    let unknown = [TAP_PREFIX, TUNNEL_PREFIX].map(|prefix| format!("iifname \"{prefix}*\" counter drop"));
-    let leaving = ["iifname vmap @taps".to_owned()].into_iter().chain(unknown);
+    table.add_chain("by_device", None, ["iifname vmap @taps", "counter drop"]);
+    // Comparing a prefix costs less than a lookup, and the frames of the host's own bridges pass here too.
+    let leaving = [TAP_PREFIX, TUNNEL_PREFIX].map(|prefix| format!("iifname \"{prefix}*\" goto by_device"));
     table.add_chain("leaves", Some("type filter hook prerouting priority -300; policy accept;"), leaving);
     let to_tunnel = format!("oifname \"{TUNNEL_PREFIX}*\"");
     let mut between = if has_br_netfilter { translation::add_hairpin(&mut table, values) } else { Vec::new() };
     between.push(format!("{to_tunnel} jump without_link_local"));
-    between.extend(["iifname vmap @senders", "oifname vmap @receivers", "jump policies"].map(String::from));
+    between.extend([
+        format!("iifname \"{TAP_PREFIX}*\" iifname vmap @senders"),
+        format!("oifname \"{TAP_PREFIX}*\" oifname vmap @receivers"),
+        "jump policies".to_owned(),
+    ]);
     table.add_chain("between", Some("type filter hook forward priority filter; policy accept;"), between);
     let from_host = [format!("{to_tunnel} goto host_to_tunnel")];
     table.add_chain("from_host", Some("type filter hook output priority filter; policy accept;"), from_host);
