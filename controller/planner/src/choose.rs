@@ -338,6 +338,7 @@ fn compute_exact_score(
         return None;
     }
     prepared.check_target(index, vm, &row.host).ok()?;
+    check_networks(index, vm, &row.host).ok()?;
     let must_fetch_image = check_storage(index, vm, prepared, &row.host).ok()?;
     let allocation = prepared.allocate(row).ok()?;
     let balance = tie_break_values(mode, index.summaries[key.row].vm_count, must_fetch_image, allocation.leftover_cpu);
@@ -352,6 +353,13 @@ fn compute_exact_score(
         },
         allocation,
     ))
+}
+
+fn check_networks(index: &PlannerIndex, vm: &Vm, host: &Host) -> Result<(), Refusal> {
+    if vm.nics.iter().any(|nic| index.view.is_too_old_for(host, nic.network)) {
+        return Err(Refusal::Guest("support for a network of this VM: upgrade berth-hostd there"));
+    }
+    Ok(())
 }
 
 /// Checks that the VM can have its images and disks on this host. Returns whether the host must fetch an image.
@@ -424,6 +432,7 @@ pub(crate) fn evaluate_host(
     let HostRow { host, overbooked_reason: overbooked, .. } = &index.rows[row];
     prepared.check_target(index, vm, host)?;
     filter_host(host, overbooked.as_ref(), &vm.spec)?;
+    check_networks(index, vm, host)?;
     let must_fetch_image = check_storage(index, vm, prepared, host)?;
     if let Some(refusal) = prepared.rules.refusal(index, row) {
         return Err(refusal);

@@ -5,11 +5,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use berth_model::access::Right;
+use berth_model::host::Host;
 use berth_model::network::{
     AddressPoolSpec, BgpPeerSpec, MacAddress, NetworkObject, NetworkObjectKey, NetworkObjectKind, NetworkObjectSpec,
     ObservedRules,
 };
-use berth_model::{HostUid, Name, Uid, VmUid};
+use berth_model::{HostUid, Name, NetworkUid, Uid, VmUid};
 
 use crate::policy_use::policy_of;
 use crate::{Body, Change, Cluster, ObjectVersions, Precondition};
@@ -156,6 +157,17 @@ impl Cluster {
     /// Whether the cluster version has BGP, options of NICs, and provider networks beside hosts (decision 40).
     pub fn has_site_networks(&self) -> bool {
         self.info.is_some_and(|info| info.version >= 4)
+    }
+
+    /// Whether the daemon of a host is so old that it would masquerade a routed network, or apply no policy in a provider network.
+    pub fn is_too_old_for(&self, host: &Host, network: NetworkUid) -> bool {
+        if host.inventory.has_release_0_4() || !self.has_site_networks() {
+            return false;
+        }
+        let Some(network) = self.networks.get(&network) else { return false };
+        let mut policies = self.network_objects_of(NetworkObjectKind::Policy, Some(&network.meta.project));
+        network.spec.is_routed()
+            || !network.spec.is_overlay() && policies.any(|policy| policy.spec.network() == Some(&network.meta.name))
     }
 
     pub fn bgp_peers(&self) -> impl Iterator<Item = (&NetworkObject, &BgpPeerSpec)> {

@@ -46,7 +46,7 @@ pub(super) fn decide(
     reports: &HostReports,
     needed: &NeededAddresses<'_>,
 ) -> Vec<NetworkCommand> {
-    let mut obstacles = BTreeMap::new();
+    let (mut obstacles, mut old_hosts) = (BTreeMap::new(), BTreeMap::new());
     let mut commands = Vec::new();
     for (object, peer) in view.bgp_peers() {
         let observed = super::peers::observe(view, object, peer, reports);
@@ -56,6 +56,15 @@ pub(super) fn decide(
     }
     for (key, object) in view.network_objects.iter().filter(|(key, _)| key.kind.is_in_project()) {
         if matches!(object.spec, NetworkObjectSpec::Policy(_)) && object.is_ready() {
+            // A host may go back to an earlier release while it has VMs.
+            let network = object.spec.network().and_then(|name| view.network_by_name(&key.project, name));
+            let old_host = network.filter(|_| view.has_site_networks()).and_then(|network| {
+                old_hosts.entry(network.uid()).or_insert_with(|| old_carrier(view, directories, network.uid())).clone()
+            });
+            if let Some(message) = old_host {
+                let observed = ObservedRules { message, ..ObservedRules::default() };
+                commands.push(NetworkCommand::Observe { key: key.clone(), uid: object.meta.uid, observed });
+            }
             continue;
         }
         // The reports say nothing about an object that has changed since the directories were made.
@@ -90,6 +99,13 @@ pub(super) fn decide(
     commands
 }
 
+/// Names a host that has guests in a provider network, and would apply no policy there.
+fn old_carrier(view: &Cluster, directories: &Directories, uid: NetworkUid) -> Option<String> {
+    let network = directories.get(uid).filter(|network| !network.directory.rules.network.spec.is_overlay())?;
+    let is_old = |host: &&Name| view.host_by_name(host).is_some_and(|host| !host.inventory.has_release_0_4());
+    network.carriers.iter().find(is_old).map(|host| format!("host {host} needs a newer release"))
+}
+
 /// The host that keeps the rules of a network from being in force. One with a problem is named before one that is only
 /// slow, and those are not named at all: each new text would be a command in the log.
 fn network_obstacle(
@@ -99,11 +115,8 @@ fn network_obstacle(
     uid: NetworkUid,
 ) -> Option<String> {
     let network = directories.get(uid)?;
-    let is_old = |host: &&Name| view.host_by_name(host).is_some_and(|host| !host.inventory.has_release_0_4());
-    if !network.directory.rules.network.spec.is_overlay()
-        && let Some(host) = network.carriers.iter().find(is_old)
-    {
-        return Some(format!("host {host} needs a newer release"));
+    if let Some(obstacle) = old_carrier(view, directories, uid) {
+        return Some(obstacle);
     }
     let is_behind = |host: &&Name| {
         reports.get(*host).and_then(|report| report.rules_digests.get(&uid)) != Some(&network.rules_digest)

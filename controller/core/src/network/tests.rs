@@ -1,5 +1,7 @@
 //! Directories, readiness, announcers and traces, with hosts that program what they are sent.
 
+mod old_hosts;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -402,9 +404,14 @@ impl Leader {
     }
 
     fn upgrade(&mut self, host: u32) {
+        self.set_release(host, "0.3.0", 2);
+    }
+
+    /// `number` is that of the host's report.
+    fn set_release(&mut self, host: u32, release: &str, number: u64) {
         let mut inventory = Inventory::clone(&self.world.cluster.hosts[&host_uid(host.into())].inventory);
-        inventory.versions = vec![Inventory::daemon_version("0.3.0")];
-        let report = Report { number: 2, inventory: Some(inventory), ..Report::default() };
+        inventory.versions = vec![Inventory::daemon_version(release)];
+        let report = Report { number, inventory: Some(inventory), ..Report::default() };
         self.world.apply_ok(report_host_command(host, report));
         self.settle();
     }

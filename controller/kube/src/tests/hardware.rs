@@ -6,7 +6,7 @@ use berth_model::vm::{
     BootDevice, ClockOffset, Guest, Hardware, NicModel, RunStrategy, TabletBus, VideoModel, VmSpec, WatchdogAction,
 };
 use berth_model::volume::DiskBus;
-use berth_state::testing::{create_image_command, create_vm_command};
+use berth_state::testing::{create_image_command, create_vm_command, with_changed_vm};
 
 use super::*;
 
@@ -275,6 +275,9 @@ async fn token_of_a_guest_ends_with_its_vm() {
     assert_eq!((disk.label.as_str(), test.only_vm().spec.guest.shares), ("api", vec![0]));
     let token = std::str::from_utf8(&disk.files["token"].0).unwrap();
     assert!(test.inner.api.service_account(token, String::new()).await.unwrap().is_some());
+    let ending =
+        with_changed_vm(&test.cluster(), test.only_vm().uid(), |vm| vm.meta.deleted_at = Some(vm.meta.created_at));
+    assert!(Test::without_leader(&ending).inner.api.service_account(token, String::new()).await.unwrap().is_none());
     test.delete(&format!("{VMS}/web")).await;
     test.settle().await;
     assert!(test.inner.api.service_account(token, String::new()).await.unwrap().is_none());

@@ -268,3 +268,26 @@ fn set_iothreads(request: &mut CreateVm, domain: &Value, warnings: &mut Vec<Stri
     let has_own_thread = |disk: &Value| disk["dedicatedIOThread"].is_true();
     Ok(policy.is_some_and(|policy| policy != "shared") || domain["devices"]["disks"].items().iter().any(has_own_thread))
 }
+
+#[cfg(test)]
+mod tests {
+    use berth_model::Bytes;
+    use berth_model::testing::vm_spec;
+    use berth_model::vm::VmSpec;
+    use berth_state::testing::World;
+
+    use super::*;
+
+    #[test]
+    fn nic_does_not_inherit_the_options_of_its_removed_twin() {
+        for (rate, is_clear) in [("none", true), ("1Gbit", false)] {
+            let mut nics = vec![NicSpec::in_default_network(); 2];
+            nics[1].options.set("rate", rate).unwrap();
+            let mut world = World::new();
+            let vm = world.add_vm(1, VmSpec { nics, ..vm_spec(1, Bytes::mib(64)) });
+            let mut request = CreateVm { nics: Some(vec![NicSpec::in_default_network()]), ..CreateVm::default() };
+            let result = set_nic_options(&world.cluster, &mut request, &Value::Null, Some(world.current_vm(vm)));
+            assert_eq!(result.is_ok(), is_clear);
+        }
+    }
+}

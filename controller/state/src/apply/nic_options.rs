@@ -8,6 +8,16 @@ use super::network_object::refused;
 use crate::{Cluster, Rejection};
 
 pub(super) fn check(cluster: &Cluster, vm: &Vm, requested: &[NicSpec]) -> Result<(), Rejection> {
+    for network in requested.iter().filter_map(|nic| cluster.network_by_name(&vm.meta.project, &nic.network)) {
+        let is_new = vm.nics.iter().all(|nic| nic.network != network.uid());
+        if is_new && cluster.host_of(vm).is_some_and(|host| cluster.is_too_old_for(host, network.uid())) {
+            let name = &network.meta.name;
+            return Err(refused(
+                "nics",
+                format!("its host does not support network {name}; upgrade berth-hostd there"),
+            ));
+        }
+    }
     for (position, nic) in requested.iter().enumerate().filter(|(_, nic)| nic.options != NicOptions::default()) {
         let (field, options) = (format!("nics[{position}].options"), &nic.options);
         options.check().map_err(|reason| refused(&field, reason))?;

@@ -331,6 +331,9 @@ pub(super) fn check_host_takes(
     let booked = cluster.bookings.get(&host).cloned().unwrap_or_default();
     let blocked =
         |reason: &str| Rejection::PlacementBlockedByHost { name: target.meta.name.to_string(), reason: reason.into() };
+    if vm.nics.iter().any(|nic| cluster.is_too_old_for(target, nic.network)) {
+        return Err(blocked("its release does not support a network of the VM; upgrade berth-hostd there"));
+    }
     if target.spec.cordoned {
         return Err(blocked("it is cordoned"));
     }

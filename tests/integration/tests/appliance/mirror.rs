@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 
 use crate::machine::Machine;
-use crate::site::{Site, nic};
+use crate::site::{OWN_ADDRESS, Site, nic};
 use crate::{built, output, wait_until};
 
 const ANSWERS: &str = "disk = '/dev/vda'\nmirror = '/dev/vdb'\nrole = 'controller'\nname = 'c1'\n\
@@ -35,12 +35,20 @@ fn mirror_outlives_both_of_its_first_disks() {
     machine.power_cycle_with(|qemu| qemu);
     machine.wait_for_console("berth-controller  active");
     site.wait_for("appliance show c1", "complete on /dev/vda and /dev/vdb", 1);
+    let assert_refused = |line: &str, reason: &str| {
+        let refused = site.berth(line).output().unwrap();
+        assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains(reason), "{refused:?}");
+    };
+    fs::write(site.path("c1.toml"), format!("network.address = '{OWN_ADDRESS}/24'")).unwrap();
+    assert_refused("appliance configure c1 --file c1.toml", "another machine has the address");
 
     machine.tell_qemu("drive_del disk");
     site.run_berth("project create written-on-one-disk");
     machine.wait_for_console("the system is only on /dev/vdb");
-    let refused = site.berth("appliance replace-disk c1 /dev/vdb --erase /dev/vdb").output().unwrap();
-    assert!(!refused.status.success(), "the last disk is kept");
+    assert_refused("appliance replace-disk c1 /dev/vdb --erase /dev/vdb", "needs another disk");
+    site.run_berth("pool create array --kind block --device virtio-third --no-wait");
+    assert_refused("appliance replace-disk c1 /dev/vdc --erase /dev/vdc", "belongs to a pool");
+    site.run_berth("pool delete array");
     site.run_berth("appliance replace-disk c1 /dev/vdc");
     site.wait_for("appliance show c1", "complete on /dev/vdb and /dev/vdc", 1);
 

@@ -106,7 +106,7 @@ impl Site {
     pub(crate) fn empty_disk(&self, name: &str) -> String {
         fs::File::create(self.path(name)).unwrap().set_len(16 << 30).unwrap();
         let options = "if=none,format=raw,cache=unsafe,discard=unmap,detect-zeroes=unmap";
-        format!("-drive {options},id={name},file=../{name} -device virtio-blk-pci,drive={name}")
+        format!("-drive {options},id={name},file=../{name} -device virtio-blk-pci,drive={name},serial={name}")
     }
 
     /// QEMU arguments of a USB stick with version 1.0, these answers, and the cluster's files if there are any.

@@ -147,3 +147,30 @@ fn with_free_addresses(cluster: &Cluster, project: &Name, nic: &NicSpec, address
         ..nic.clone()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use berth_model::network::{DnsConfig, Link};
+
+    use super::*;
+    use crate::testing::World;
+
+    #[test]
+    fn restore_creates_no_network_that_needs_more_rights() {
+        for (transport, is_created) in [(Transport::Overlay, true), (Transport::Routed { is_encrypted: false }, false)]
+        {
+            let saved = SavedNetwork {
+                name: Name::default_network(),
+                labels: [].into(),
+                v4: "10.0.0.0/24".parse().unwrap(),
+                v6: "fd00::/64".parse().unwrap(),
+                dns: DnsConfig::default(),
+                link: Link { transport, ..Link::default() },
+            };
+            let mut cluster = World::new().cluster;
+            let result =
+                create_network(&mut cluster, &mut Vec::new(), Uid::from_bits(1), &Name::default_project(), &saved);
+            assert_eq!(result.is_ok(), is_created, "{result:?}");
+        }
+    }
+}
