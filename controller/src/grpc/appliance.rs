@@ -51,6 +51,15 @@ async fn send(context: &ServiceContext, name: &str, order: v1::ApplianceOrder) -
 }
 
 impl Service {
+    /// Whether client, majority and appliance are all this machine.
+    fn stays_inside<T>(&self, request: &Request<T>, name: &str) -> bool {
+        let client =
+            request.extensions().get::<auth::ConnectionInfo>().map(|info| info.client_address.ip().to_canonical());
+        self.0.own_member.name == name
+            && self.0.raft_handle.status().members.len() == 1
+            && client.is_some_and(|address| std::net::UdpSocket::bind((address, 0)).is_ok())
+    }
+
     async fn change<T: Sync>(&self, request: &Request<T>, change: Change) -> Answer {
         let actor = caller::authorise_cluster_wide(&self.0, request, Right::ClusterUpdate).await?;
         let (view, mut order) = (self.0.cluster_handle.applied_state(), v1::ApplianceOrder::default());
@@ -59,6 +68,14 @@ impl Service {
                 return Err(refusal(format!("the settings are longer than {} KiB", MAX_SETTINGS_BYTES >> 10)));
             }
             Change::Configure(wish) if wish.dry_run => ("ConfigureAppliance", &wish.name, "dry run".to_owned()),
+            Change::Configure(v1::ConfigureApplianceRequest { name, .. })
+            | Change::Confirm(v1::ConfirmApplianceRequest { name, .. })
+                if self.stays_inside(request, name) =>
+            {
+                return Err(refusal(format!(
+                    "only a call from another machine can prove that {name} is still reached"
+                )));
+            }
             Change::Configure(_) if view.updates.is_active() => {
                 return Err(refusal("a rollout is updating the machines; pause or cancel it first"));
             }

@@ -227,7 +227,7 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, mut update: Updat
                 .await;
         }
         let result = send_update(&mut session, &update, (spec, fields), keeps_hardware).await;
-        if !keeps_hardware || !crate::commands::request::is_built_again(&result, &mut attempts) {
+        if !keeps_hardware || given.1.is_some() || !crate::commands::request::is_built_again(&result, &mut attempts) {
             return result;
         }
         (update.placement.hardware, update.expected_revision) = given.clone();

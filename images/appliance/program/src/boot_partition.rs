@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use berth_update::appliance::MIRROR_PROBLEM_FILE;
 use berth_update::command;
 
@@ -35,6 +35,9 @@ pub(crate) fn set_serial_port(partition: &Path, settings: &Settings) -> Result<(
 
 /// Makes the boot partition of a disk a copy of a directory. Old kernels go last, so that one is there at every moment.
 pub(crate) fn copy(from: &Path, disk: &str, finish: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    // A failing disk may list fewer files without an error.
+    let has_kernel = fs::read_dir(from.join("EFI/Linux")).is_ok_and(|mut kernels| kernels.next().is_some());
+    ensure!(has_kernel && from.join("EFI/BOOT/BOOTX64.EFI").exists(), "the boot partition in use is damaged");
     let options = ["--recursive", "--checksum", "--fsync", "--delete-after"];
     let omitted = [
         "--exclude=random-seed",
@@ -100,26 +103,33 @@ pub fn prepare() -> Result<()> {
 struct Copied {
     listing: String,
     disks: Vec<String>,
+    /// The disks that the firmware knows to be up to date.
+    noted: Vec<String>,
 }
 
 impl Copied {
+    fn note(&mut self, complete: &[String]) -> Result<()> {
+        if self.noted != complete {
+            mirror::note_in_firmware(complete)?;
+            self.noted = complete.to_vec();
+        }
+        Ok(())
+    }
+
     fn update(&mut self, complete: &[String]) -> Result<()> {
-        // First, because it guards data. Firmware that refuses it must not keep the rest from being done.
-        let is_noted = complete.len() == self.disks.len() && complete.iter().all(|disk| self.disks.contains(disk));
-        let noted = if is_noted { Ok(()) } else { mirror::note_in_firmware(complete) };
+        let are_same = complete.len() == self.disks.len() && complete.iter().all(|disk| self.disks.contains(disk));
         let disks = mount_current(complete.to_vec())?;
         let listing = command::output("find", &[MOUNT_POINT, "-type", "f", "-printf", "%p %s %T@\n"])?;
-        for disk in disks[1..].iter().filter(|_| listing != self.listing || !is_noted) {
+        for disk in disks[1..].iter().filter(|_| listing != self.listing || !are_same) {
             copy(Path::new(MOUNT_POINT), disk, |_| Ok(()))
                 .with_context(|| format!("{disk} cannot start the system"))?;
         }
-        noted?;
         // A complete mirror has its entries at the start, and an operator may have given them another order.
-        if !is_noted && (disks.len() == 1 || !self.disks.is_empty()) {
+        if !are_same && (disks.len() == 1 || !self.disks.is_empty()) {
             // Firmware that refuses this still finds the loader at its usual path.
             _ = set_boot_entries(&disks);
         }
-        *self = Self { listing, disks };
+        (self.listing, self.disks) = (listing, disks);
         Ok(())
     }
 }
@@ -130,11 +140,13 @@ pub fn keep_mirror() -> Result<()> {
     loop {
         let lock = trial::lock()?;
         let Some(state) = mirror::state()? else { return Ok(()) };
-        let problem = match (state.problem(), copied.update(&state.complete)) {
-            (problem, Err(error)) if problem.is_empty() => format!("{error:#}"),
-            (problem, _) => problem,
-        };
-        berth_update::file::replace(Path::new(MIRROR_PROBLEM_FILE), problem.as_bytes())?;
+        // The note is first, because it guards data. Firmware that refuses it must not keep the rest from being done.
+        let failures =
+            [copied.note(&state.complete), copied.update(&state.complete)].into_iter().filter_map(Result::err);
+        let mut problems = vec![state.problem()];
+        problems.extend(failures.map(|error| format!("{error:#}")));
+        problems.retain(|problem| !problem.is_empty());
+        berth_update::file::replace(Path::new(MIRROR_PROBLEM_FILE), problems.join("; ").as_bytes())?;
         drop(lock);
         std::thread::sleep(INTERVAL);
     }

@@ -1,14 +1,13 @@
 //! What a change of addresses means for the daemons of this machine.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
 use anyhow::{Context as _, Result};
 use toml_edit::{DocumentMut, value};
 
 use crate::settings::Settings;
 
-/// Below `/etc`.
-pub(crate) const HOST_CONFIG: &str = "berth/hostd.toml";
+pub(crate) const HOST_CONFIG_IN_ETC: &str = "berth/hostd.toml";
 
 /// The configuration of the host daemon for new settings. `lost`: the addresses that the machine gives up by them.
 pub(crate) fn host_config(current: &str, [before, after]: [&Settings; 2], lost: &[IpAddr]) -> Result<String> {
@@ -42,7 +41,11 @@ pub(crate) fn lost([before, after]: [&Settings; 2], first: Option<IpAddr>) -> Ve
 /// Those of `own` that the configuration of a controller or of Ceph names. Other machines know them, so they cannot change.
 pub(crate) fn named_in(configs: &str, mut own: Vec<IpAddr>) -> Vec<IpAddr> {
     let parse = |word: &str| word.parse().ok().or_else(|| Some(word.parse::<SocketAddr>().ok()?.ip()));
-    let named: Vec<IpAddr> = configs.split(['"', '\'', ' ', '\n']).filter_map(parse).collect();
+    let mut named: Vec<IpAddr> = configs.split(['"', '\'', ' ', '\n']).filter_map(parse).collect();
+    for line in configs.lines().filter(|line| line.starts_with("api_listen") || line.starts_with("raft_listen")) {
+        let resolved = line.split(['"', '\'']).nth(1).and_then(|name| name.to_socket_addrs().ok());
+        named.extend(resolved.into_iter().flatten().map(|address| address.ip()));
+    }
     own.retain(|address| named.contains(address));
     own
 }
@@ -65,5 +68,6 @@ mod tests {
         assert_eq!(host_config(&moved, [&new, &old], &lost).unwrap(), original);
         assert_eq!(named_in("api_listen = \"10.0.0.2:7440\"\ncluster_addr = 10.1.0.2\n", lost.clone()), lost);
         assert!(named_in("cluster_addr = 10.1.0.21\n", lost).is_empty());
+        assert_eq!(named_in("api_listen = 'localhost:7440'", vec![[127, 0, 0, 1].into()]).len(), 1);
     }
 }

@@ -65,7 +65,7 @@ fn parse_addresses(text: &str) -> Result<Vec<(String, IpNet)>> {
     }
     let devices: Vec<Device> = serde_json::from_str(text).context("cannot read the output of ip")?;
     let mut addresses = Vec::new();
-    for device in devices.iter().filter(|device| !device.ifname.starts_with("berth")) {
+    for device in devices.iter().filter(|device| !device.ifname.starts_with("berth") && device.ifname != "bw-0") {
         let own = device.addr_info.iter().filter_map(|address| IpNet::new(address.local?, address.prefixlen).ok());
         addresses.extend(own.map(|address| (device.ifname.clone(), address)));
     }

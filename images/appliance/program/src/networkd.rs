@@ -162,6 +162,8 @@ fn addressing(key: &str, network: &Network) -> String {
         // Daemons must be able to listen there although a cable is missing.
         format!("{NOT_AWAITED}[Network]\nIPv6AcceptRA=no\nConfigureWithoutCarrier=yes\n")
     }];
+    // The kernel keeps the strict filter of a device that had no address before.
+    parts.push("IPv4ReversePathFilter=loose\n".to_owned());
     parts.extend(network.dns.iter().flatten().map(|server| format!("DNS={server}\n")));
     let Some(address) = network.static_address() else {
         return format!("{}DHCP=yes\n[DHCPv4]\nClientIdentifier=mac\nUseGateway={is_first}\n", parts.concat());

@@ -26,7 +26,7 @@ pub(crate) fn build(settings: &Settings, interfaces: &[Interface]) -> Result<Fil
     let mut settings = settings.clone();
     networkd::name_the_port(&mut settings, interfaces)?;
     let mut files = networkd::files(&settings, interfaces)?;
-    if let Some(servers) = &settings.time_servers {
+    if let Some(servers) = settings.time_servers.as_ref().filter(|servers| !servers.is_empty()) {
         files.insert(TIME_FILE.into(), format!("[Time]\nNTP={}\nFallbackNTP=\n", servers.join(" ")));
     }
     files.insert(SETTINGS_FILE.into(), toml::to_string(&settings)?);

@@ -13,7 +13,7 @@ use berth_proto::v1;
 use berth_update::command;
 use serde::{Deserialize, Serialize};
 
-use crate::daemon_addresses::{self, HOST_CONFIG};
+use crate::daemon_addresses::{self, HOST_CONFIG_IN_ETC};
 use crate::settings::Settings;
 use crate::system_files::{self, Files};
 use crate::{boot_partition, network, setup};
@@ -122,11 +122,11 @@ fn plan(new: &Settings, needed: &[IpAddr]) -> Result<[Files; 2]> {
     if let Some(address) = lost.iter().find(|address| needed.contains(address)) {
         bail!("a controller or Ceph uses {address} on this machine, so the settings must keep it");
     }
-    if let Ok(current) = berth_text::read_file(&etc.join(HOST_CONFIG)) {
+    if let Ok(current) = berth_text::read_file(&etc.join(HOST_CONFIG_IN_ETC)) {
         let changed = daemon_addresses::host_config(&current, [&old, new], &lost)?;
         if changed != current {
-            before.insert(HOST_CONFIG.into(), current);
-            after.insert(HOST_CONFIG.into(), changed);
+            before.insert(HOST_CONFIG_IN_ETC.into(), current);
+            after.insert(HOST_CONFIG_IN_ETC.into(), changed);
         }
     }
     Ok([before, after])
@@ -149,7 +149,7 @@ pub(crate) fn confirm(id: &str) -> Result<()> {
 fn switch(from: &Files, files: &Files) -> Result<()> {
     system_files::replace(Path::new("/etc"), files)?;
     system_files::activate(from, files)?;
-    if files.contains_key(HOST_CONFIG) {
+    if files.contains_key(HOST_CONFIG_IN_ETC) {
         command::output("systemctl", &["restart", "--no-block", "berth-hostd"])?;
     }
     Ok(())

@@ -57,7 +57,8 @@ function Trial({ name, trial }: { name: string; trial: SettingsTrial }) {
   }
   const keep = async () => {
     const answer = await call(ApplianceService.method.confirmAppliance, { name, trialId: trial.id });
-    if (!answer.trial?.confirmed) throw new Error("The change was undone already.");
+    if (answer.trial?.undoneBecause) throw new Error("The change was undone already.");
+    if (!answer.trial?.confirmed) throw new Error("The machine does not have all its addresses yet.");
   };
   return (
     <Notice tone="warn" title="New settings are being tried">
