@@ -101,7 +101,9 @@ fn connections_are_spread_over_healthy_endpoints() {
         ..balancer(&network, family)
     };
     directory.rules.announcements = announcements(&hosts[0], 1, |family| AnnouncedTarget::Balancer(with_fixed(family)));
-    program(&mut hosts, &directory);
+    // The first checks would fail for endpoints whose host does not know the load balancer yet.
+    program(&mut hosts[1..], &directory);
+    program(&mut hosts[..1], &directory);
     wait_until_announced(&hosts[0], false);
     let cases = [0, 1].map(|family| {
         let address = lan_addresses(80)[usize::from(family)];

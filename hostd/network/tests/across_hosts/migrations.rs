@@ -45,7 +45,10 @@ fn connections_survive_a_move_there_and_back() {
     let mut hosts = hosts::<3>(&lan);
     let [mut guest, _stays, _waits, peer] =
         [(0, 2), (0, 3), (1, 4), (2, 5)].map(|(host, position)| hosts[host].add_guest(&network, position));
-    connect_hosts(&mut hosts, &network);
+    let mut directory = connect_hosts(&mut hosts, &network);
+    // It selects nobody yet. Without br_netfilter, hosts track connections only while there is a policy.
+    directory.rules.policies = vec![policy(CLOSED, Some(Vec::new()), Some(Vec::new()))];
+    program(&mut hosts, &directory);
     let outgoing = peer.addresses().map(|address| open_pair(&guest.namespace, &peer.namespace, address));
     let incoming = guest.addresses().map(|address| open_pair(&peer.namespace, &guest.namespace, address));
     let mut inbox = Inbox::open(&guest.namespace, 9);

@@ -127,7 +127,9 @@ fn prefix_and_its_connections_follow_a_move() {
     let [guest, _waits, peer] =
         [(0, 2), (1, 3), (2, 4)].map(|(host, position)| hosts[host].add_guest(&network, position));
     add_pods(&guest, pods(&guest));
-    let directory = routed_directory(&hosts, &[&guest]);
+    let mut directory = routed_directory(&hosts, &[&guest]);
+    // It selects nobody yet. Without br_netfilter, hosts track connections only while there is a policy.
+    directory.rules.policies = vec![policy(SERVERS, Some(Vec::new()), Some(Vec::new()))];
     program(&mut hosts, &directory);
     let listener = guest.namespace.run(|| TcpListener::bind((Ipv6Addr::UNSPECIFIED, 80)).unwrap());
     let pairs = pods(&guest).map(|pod| [connect(&peer.namespace, (pod, 80)), listener.accept().unwrap().0]);
