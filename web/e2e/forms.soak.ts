@@ -1,7 +1,9 @@
 // Sends forms of the pages beyond those of VMs to a real controller. Simulated hosts run no storage jobs.
+import { create, toBinary } from "@bufbuild/protobuf";
 import type { Browser, Page } from "playwright-core";
 import { afterAll, beforeAll, expect, test } from "vitest";
 
+import { ApplianceSchema } from "../src/gen/berth/v1/appliance_pb";
 import { FailoverService } from "../src/gen/berth/v1/failover_pb";
 import { GuestClusterService } from "../src/gen/berth/v1/guest_cluster_pb";
 import { confirm, field } from "./support/actions";
@@ -59,6 +61,8 @@ const FORMS: [string, string, Record<string, string>?][] = [
     "Create peer",
     { Name: "rack", "Address of the router": "192.0.2.1", "AS of the router": "65000", "AS of the hosts": "65001" },
   ],
+  ["/addresses/peers", "rack > Change…", { "AS of the hosts": "65002" }],
+  ["/addresses/peers", "rack > Delete…"],
   ["/migrations/budgets", "Create budget", { Name: "extra" }],
   ["/migrations/budgets", "extra > Change…", { "Number or percentage": "25%" }],
   ["/migrations/budgets", "extra > Delete…"],
@@ -119,6 +123,29 @@ test("a new pool keeps what was changed at the same time", async () => {
   await confirm(page, "Add");
   const pools = (await cluster.api.call(getGuestCluster, target)).cluster?.spec?.workers;
   expect(pools).toMatchObject([{ name: "second" }, { name: "workers", count: 5 }]);
+});
+
+test("an appliance gets new settings and a disk", async () => {
+  // Simulated hosts are no appliances, so the test answers for one.
+  const calls: string[] = [];
+  await page.route("**/berth.v1.ApplianceService/*", async (route) => {
+    const method = route.request().url().replace(/.*\//, "");
+    if (method !== "GetAppliance") calls.push(method);
+    const trial = { id: "one", applied: true, confirmed: calls.at(-1) !== "ConfigureAppliance" };
+    const machine = { settings: "[network]", trial, mirror: { problem: "the system is only on /dev/sda" } };
+    const message = toBinary(ApplianceSchema, create(ApplianceSchema, machine));
+    const trailer = Buffer.from("grpc-status: 0");
+    const body = Buffer.from([0, 0, 0, 0, message.length, ...message, 128, 0, 0, 0, trailer.length, ...trailer]);
+    await route.fulfill({ contentType: "application/grpc-web+proto", body });
+  });
+  await visit(page, `/hosts/${hostName(1)}/system`);
+  await open("Change");
+  await confirm(page, "Try");
+  await open("Keep them");
+  await open("Replace a disk");
+  await field(page, "New disk").fill("/dev/sdb");
+  await confirm(page, "Replace");
+  expect(calls).toEqual(["ConfigureAppliance", "ConfirmAppliance", "ReplaceSystemDisk"]);
 });
 
 test.each(FORMS)("%s: %s", async (path, opener, fields = {}) => {
