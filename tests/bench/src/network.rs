@@ -24,7 +24,8 @@ pub(crate) struct Args {
     quick: bool,
 }
 
-const ROUNDS: usize = 10;
+/// Many short rounds, because the speed of a machine drifts within seconds.
+const ROUNDS: usize = 60;
 const MTU: u16 = 1450;
 
 /// Two guests on different hosts.
@@ -41,7 +42,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     network.spec.link.mtu = MTU;
     let guests = add_guests(&mut hosts, &network);
     let paths = [Path::between(&guests, guests[1].addresses()[0]), by_hand(&hosts)];
-    let duration = Duration::from_millis(if args.quick { 200 } else { 2000 });
+    let duration = Duration::from_millis(if args.quick { 30 } else { 250 });
     let throughput = compare(&report, "Gbit/s", &paths, |path| gigabits_per_second(path, duration))?;
     report.metric("tcp_throughput_ratio_vs_plain_vxlan", throughput, "ratio", Better::Higher);
     let round_trip = compare(&report, "us per round trip", &paths, |path| round_trip_micros(path, duration))?;
@@ -53,7 +54,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     for (end, direction) in [(0, "receiving"), (1, "sending")] {
         for megabits in [10, 100, 1000] {
             hosts[end].set_option(&guests[end], "rate", &format!("{megabits}Mbit"));
-            let reached = gigabits_per_second(&paths[0], duration * 2)? * 1000.0 / f64::from(megabits);
+            let reached = gigabits_per_second(&paths[0], duration * 16)? * 1000.0 / f64::from(megabits);
             report.metric(format!("{direction}_ratio_vs_limit_of_{megabits}_mbit"), reached, "ratio", Better::Higher);
         }
         hosts[end].set_option(&guests[end], "rate", "none");

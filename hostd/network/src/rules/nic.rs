@@ -106,6 +106,8 @@ fn overlay_rules(
     let claimed = list(["0.0.0.0".to_owned()].into_iter().chain(Family::V4.of_all(addresses).map(ToString::to_string)));
     vec![
         format!("ether saddr != {mac} counter drop"),
+        // Most frames, which none of the following rules would drop.
+        format!("ether type ip ip protocol tcp ip saddr {v4} ip daddr != {gateway_v4} accept"),
         format!("udp dport {{ 67, 547 }} limit rate over {DHCP_RATE_LIMIT} counter drop"),
         format!("icmpv6 type nd-router-solicit limit rate over {DHCP_RATE_LIMIT} counter drop"),
         format!("ip daddr {gateway_v4} th dport 53 limit rate over {DNS_RATE_LIMIT} counter drop"),
