@@ -68,6 +68,8 @@ step 'two guests share an address by VRRP'
 answers() { outside timeout 5 bash -c "head -n 1 < /dev/tcp/$1/80" | grep -x "$2"; }
 priority=200
 for vm in a b; do
+    # Otherwise it would ask for its neighbours with the shared address and its own MAC address.
+    guest $vm 'echo 2 > /proc/sys/net/ipv4/conf/all/arp_announce'
     guest $vm "modprobe macvlan; mkdir /k; mount -t tmpfs k /k; cd /k; wget -q -O - http://10.0.0.254:8000/keepalived | tar x; cp -r etc /
         printf '%s\n' 'vrrp_instance one {' 'interface eth0' use_vmac 'virtual_router_id 7' 'priority $priority' 'advert_int 3' \
             'virtual_ipaddress {' 10.0.0.50/32 '}' '}' > conf
@@ -81,7 +83,7 @@ wait_until answers 10.0.0.50 b
 berth vm nic update a --link up
 wait_until answers 10.0.0.50 a
 guest a '[ $(cat /sys/class/net/eth0/carrier_down_count) -gt 0 ]'
-outside ip neighbour show 10.0.0.50 | grep 00:00:5e:00:01:07
+expect 'the shared MAC address' 00:00:5e:00:01:07 "$(outside ip --json neighbour show 10.0.0.50 | jq --raw-output '.[].lladdr')"
 expect 'queues with the rate' 4 "$(tc qdisc | grep --count 'rate 500Mbit')"
 
 step 'a policy, and a limit for a boot disk'
