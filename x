@@ -55,6 +55,7 @@ soak      frr                         vtysh
 soak      jq                          jq
 soak      ipmitool                    ipmitool
 soak      openipmi                    ipmi_sim
+soak      python3-aiosmtpd            /usr/lib/python3/dist-packages/aiosmtpd/smtp.py
 soak      python3-venv                /usr/lib/python3*/ensurepip/__init__.py
 soak      lintian                     lintian
 bench     etcd-server                 etcd

@@ -45,10 +45,13 @@ const PROTO_FILES: &[&str] = &[
     "host_ceph",
     "host_control",
     "outage",
+    "manifest",
     "migration",
     "drain",
     "guest_cluster",
     "browse",
+    "problem",
+    "settings",
 ];
 
 fn main() {

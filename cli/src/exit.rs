@@ -13,6 +13,7 @@ Exit codes:
   5    the outcome is unknown: the request may or may not have been executed
   130  interrupted
 'berth vm agent NAME exec' and 'berth vm ssh' exit with the code of the program in the guest.
+'berth health' exits with the codes of a monitoring plugin.
 
 The configuration is read from $BERTH_CONFIG or ~/.config/berth/config.yaml:
   current: lab
@@ -40,6 +41,8 @@ pub(crate) enum ExitStatus {
     Interrupted,
     /// Exit code of a program in a guest.
     Guest(u8),
+    /// Result of `berth health`.
+    Health(crate::health::State),
 }
 
 impl ExitStatus {
@@ -53,6 +56,7 @@ impl ExitStatus {
             Self::OutcomeUnknown => 5,
             Self::Interrupted => 130,
             Self::Guest(number) => number,
+            Self::Health(state) => state as u8,
         }
     }
 }

@@ -14,6 +14,7 @@ mod duration;
 mod exit;
 mod failure;
 mod field_names;
+mod health;
 mod help;
 mod input;
 mod invocation;
@@ -24,6 +25,7 @@ mod policy_rule;
 mod preflight;
 mod printer;
 mod progress;
+mod redact;
 #[cfg(test)]
 mod released;
 mod render;
@@ -72,7 +74,7 @@ pub fn main() -> ExitCode {
     let (args, invocation) = match parse_args() {
         Ok(parsed) => parsed,
         Err(error) => {
-            let status = if error.use_stderr() { ExitStatus::Usage } else { ExitStatus::Ok };
+            let status = if error.use_stderr() { usage_status() } else { ExitStatus::Ok };
             // A closed pipe is no error here: `berth --help | head -1`.
             let _ = print_usage(&error);
             return status.into();
@@ -93,6 +95,16 @@ pub fn main() -> ExitCode {
     // A thread may still wait for standard input; it must not delay the exit.
     runtime.shutdown_background();
     status.into()
+}
+
+/// A monitoring system would read the usual code for wrong arguments as critical.
+fn usage_status() -> ExitStatus {
+    let matches = command().ignore_errors(true).try_get_matches();
+    if matches.is_ok_and(|matches| matches.subcommand_name() == Some("health")) {
+        let _ = writeln!(std::io::stdout(), "UNKNOWN: wrong arguments");
+        return ExitStatus::Health(health::State::Unknown);
+    }
+    ExitStatus::Usage
 }
 
 /// The parser repeats a wrong argument as it is, between the sequences of its own colours.

@@ -5,10 +5,12 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use berth_control::problems;
 use berth_model::Timestamp;
 use berth_model::access::Right;
 use berth_model::credential::{Token, TokenPurpose};
 use berth_model::host::Host;
+use berth_model::problem::Problem;
 use berth_pki::{BrowserCertificate, Credentials, Validity, expiry_warning};
 use berth_proto::v1;
 use berth_state::Cluster;
@@ -63,6 +65,8 @@ impl Kind {
 #[derive(Debug)]
 pub(crate) struct Expiry {
     pub(crate) kind: Kind,
+    /// The name of a token, or the project and name of a guest cluster.
+    object: String,
     /// What expires when, and what to do.
     message: String,
 }
@@ -70,7 +74,23 @@ pub(crate) struct Expiry {
 impl Expiry {
     /// `member` is empty unless it is about one controller.
     pub(crate) fn into_warning(self, member: &str) -> v1::Warning {
-        v1::Warning { kind: "CredentialExpires".into(), member: member.into(), message: self.message }
+        v1::Warning {
+            kind: "CredentialExpires".into(),
+            member: member.into(),
+            message: self.message,
+            subject: self.kind.label().into(),
+        }
+    }
+
+    /// None for the certificates of controllers and hosts, which these report themselves.
+    pub(crate) fn problem_in_state(&self) -> Option<Problem> {
+        let kind = match self.kind {
+            Kind::Authority => problems::Kind::AuthorityExpires,
+            Kind::Token => problems::Kind::TokenExpires,
+            Kind::GuestCluster => problems::Kind::GuestCertificateExpires,
+            Kind::Controller | Kind::Web | Kind::Scraper | Kind::Host => return None,
+        };
+        Some(kind.of(&self.object, &self.message))
     }
 }
 
@@ -95,16 +115,19 @@ impl MemberCertificates {
     pub(crate) fn expiring(&self, now: SystemTime) -> Vec<Expiry> {
         let own = self.credentials.validity().expiry_warning(now).map(|when| Expiry {
             kind: Kind::Controller,
+            object: String::new(),
             message: format!("its certificate {when}, and was not renewed; its log has the reason"),
         });
         let web = self.web.as_ref().and_then(|web| expiry_warning(web.expires_at(), DAY * WEB_NOTICE_DAYS, now));
         let web = web.map(|when| Expiry {
             kind: Kind::Web,
+            object: String::new(),
             message: format!("its certificate for browsers {when}; replace the file that web.cert names"),
         });
         let scraper = *self.scraper.lock().unwrap_or_else(PoisonError::into_inner);
         let scraper = scraper.and_then(|validity| validity.expiry_warning(now)).map(|when| Expiry {
             kind: Kind::Scraper,
+            object: String::new(),
             message: format!("the certificate with which its metrics are read {when}; run 'berth auth renew' with it"),
         });
         [own, web, scraper].into_iter().flatten().collect()
@@ -131,13 +154,20 @@ pub(crate) fn expiring_in_state(view: &Cluster, now: SystemTime) -> Vec<Expiry> 
     let authority = issuer.filter_map(|issuer| {
         let (_, end) = berth_pki::describe_ca(issuer.certificate.as_bytes()).ok()?;
         let when = expiry_warning(end, DAY * AUTHORITY_NOTICE_DAYS, now)?;
-        Some((Kind::Authority, format!("the certificate authority {when}; run 'berth authority replace'")))
+        Some((
+            Kind::Authority,
+            String::new(),
+            format!("the certificate authority {when}; run 'berth authority replace'"),
+        ))
     });
     let hosts = view.hosts.values().filter_map(|host| {
         let failure = host.failed_condition(Host::RENEWAL_CONDITION)?;
-        Some((Kind::Host, format!("host {}: {}", host.meta.name, failure.message)))
+        Some((Kind::Host, String::new(), format!("host {}: {}", host.meta.name, failure.message)))
     });
-    let tokens = view.tokens.values().filter_map(|token| Some((Kind::Token, token_warning(token, now)?)));
+    let tokens = view
+        .tokens
+        .values()
+        .filter_map(|token| Some((Kind::Token, token.meta.name.to_string(), token_warning(token, now)?)));
     let guest_clusters = view.guest_clusters.values().filter_map(|cluster| {
         let oldest = cluster.nodes.iter().filter(|node| node.is_control_plane()).min_by_key(|node| node.created_at)?;
         let when = Validity::for_days(system_time(oldest.created_at), GUEST_CERTIFICATE_DAYS).expiry_warning(now)?;
@@ -146,9 +176,14 @@ pub(crate) fn expiring_in_state(view: &Cluster, now: SystemTime) -> Vec<Expiry> 
             "the certificate of node {node} of guest cluster {project}/{name} {when}; 'berth kube show {name} --project \
              {project}' says why the node was not replaced"
         );
-        Some((Kind::GuestCluster, message))
+        Some((Kind::GuestCluster, format!("{project}/{name}"), message))
     });
-    authority.chain(hosts).chain(tokens).chain(guest_clusters).map(|(kind, message)| Expiry { kind, message }).collect()
+    authority
+        .chain(hosts)
+        .chain(tokens)
+        .chain(guest_clusters)
+        .map(|(kind, object, message)| Expiry { kind, object, message })
+        .collect()
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use crate::access_log::AccessLog;
 use crate::authority;
 use crate::browser_certificate;
 use crate::clocks::Clocks;
-use crate::config::Config;
+use crate::config::{Config, OidcConfig};
 use crate::connector::{TlsConnector, incoming};
 use crate::consensus::RaftConsensus;
 use crate::directory_hub::DirectoryHub;
@@ -32,7 +32,7 @@ use crate::guest_cluster;
 use crate::health;
 use crate::hosts::GrpcHosts;
 use crate::metrics::{self, ApiMetrics, RequestMetricsLayer};
-use crate::oidc_login::OidcLogin;
+use crate::oidc_login::IdentityProviders;
 use crate::original;
 use crate::packaged_images;
 use crate::peers::PeerConnector;
@@ -148,7 +148,8 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         config.name.to_string(),
     )
     .context("cannot start the thread that writes the access log")?;
-    let logins = config.login.as_ref().map(OidcLogin::start).transpose()?;
+    let logins =
+        IdentityProviders::new(control.clone(), config.login.as_ref().map(OidcConfig::to_settings).transpose()?);
     let log_monitor = LoopMonitor::default();
     let mut acceptor = credentials.acceptor_config_with_anonymous().with_http1();
     if config.web.enabled {
@@ -167,10 +168,13 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         peers: PeerConnector::new(credentials.clone()),
         sealing_key: key,
         access_log: accesses,
-        oidc_login: logins,
+        identity_providers: logins,
+        passwords: Arc::default(),
+        problems: Arc::default(),
         web: config.web.clone(),
         credentials,
         certificates,
+        ca_file: config.tls.ca.clone(),
         updates_dir: config.data_dir.join(berth_raft::EXTRA_DIR).join("updates"),
         own_member: config.own_member(),
         shared_addresses: config.shared_addresses(),
@@ -179,6 +183,8 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         request_counter: RequestMetricsLayer(metrics.register(ApiMetrics::new)),
         shutdown: shutdown.clone(),
     };
+    let problems = grpc::Problems(shared.clone());
+    metrics::register_problems(&metrics, move || problems.for_metrics());
     let infrastructure = grpc::GuestInfrastructure::new(shared.clone());
     tasks.spawn_endless("names of controllers", infrastructure.clone().resolve_controllers());
     let duties = leader_duties(&config, &shared, journal.clone(), Arc::new(guest_cluster::Port(infrastructure)));
@@ -228,11 +234,13 @@ fn leader_duties(
     let (cluster, management) = (config.cluster(), config.management.clone());
     let (control, directories) = (context.cluster_handle.clone(), context.hosts.directories.clone());
     let updates = Arc::new(grpc::GrpcUpdatePort::new(context.clone()));
+    let problems = Arc::new(grpc::Problems(context.clone()));
     move |now| {
         let mut duties = leader::duties(cluster, management.clone(), directories.clone(), now);
         duties.push(AnyDuty::new(berth_kube::Reconciliation::new(control.clone(), journal.clone())));
         duties.push(AnyDuty::new(GuestClusters::new(Arc::clone(&guests))));
         duties.extend(leader::update_duties(updates.clone()));
+        duties.push(AnyDuty::new(leader::Notifier::new(problems.clone())));
         duties
     }
 }

@@ -266,6 +266,7 @@ pub struct Account {
     /// Accounts belong to no project: `meta.project` is the default one.
     pub meta: Meta,
     pub grants: BTreeSet<Grant>,
+    pub logins: crate::login::Logins,
 }
 
 #[cfg(test)]

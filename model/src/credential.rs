@@ -79,6 +79,8 @@ pub enum SealedOwner {
     Authority,
     /// Body of an object of the Kubernetes API.
     Kube(crate::kube::KubeKey),
+    /// Password of an account.
+    Account(Name),
 }
 
 /// A value that was sealed again with a new key.
@@ -155,6 +157,8 @@ pub struct WebSession {
     pub address: String,
     /// Browser and system, such as `Firefox on Linux`.
     pub browser: String,
+    /// Hash of a second secret, with which it may create credentials in its first minutes.
+    pub confirmation: Option<Sha256Hash>,
 }
 
 /// How a user has logged in to the web console.
@@ -163,6 +167,9 @@ pub enum LoginMethod {
     Link,
     SingleSignOn,
     ApiToken,
+    Password,
+    Passkey,
+    Invitation,
 }
 
 /// What a user shows to open a session.
@@ -172,6 +179,12 @@ pub enum LoginProof {
     Token { name: Name, secret_hash: Sha256Hash },
     /// The controller has verified an ID token.
     SingleSignOn,
+    /// The controller has verified the password that was set at this revision.
+    Password { set_at: Revision, factor: crate::login::SecondFactor },
+    /// The controller has verified the answer to this challenge. `credential` has the new counter.
+    Passkey { id: Vec<u8>, challenge: u64, credential: String },
+    /// A token for joining as this account.
+    Invitation { name: Name, secret_hash: Sha256Hash },
 }
 
 /// A session to open for the actor of the command.
@@ -185,6 +198,7 @@ pub struct NewSession {
     /// Address of the client, as [`WebSession`] keeps it.
     pub address: String,
     pub browser: String,
+    pub confirmation: Option<Sha256Hash>,
 }
 
 impl TokenPurpose {
@@ -209,6 +223,14 @@ impl TokenPurpose {
             Self::Account { account } | Self::LoginLink { account, .. } => Some(account),
             Self::Session(session) => Some(&session.account),
             Self::Join { .. } | Self::JoinHosts { .. } => None,
+        }
+    }
+
+    /// The account for which it is an unused invitation.
+    pub const fn invited_account(&self) -> Option<&Name> {
+        match self {
+            Self::Join { role: ActorRole::Operator, name, used_by: None } => name.as_ref(),
+            _ => None,
         }
     }
 

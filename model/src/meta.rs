@@ -47,6 +47,9 @@ pub struct Meta {
 }
 
 impl Meta {
+    /// What people have written down about a VM.
+    pub const NOTES_ANNOTATION: &str = "berth.dev/notes";
+
     /// Its time of creation, and a revision at which it existed.
     pub const fn moment(&self) -> crate::Moment {
         crate::Moment { time: self.created_at, revision: self.revision }

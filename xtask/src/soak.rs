@@ -366,7 +366,8 @@ fn failover_phases() -> Vec<Phase> {
     let in_labs =
         tests.map(|(name, start)| Phase::integration_tests(name, &format!("test(/^failover::soak::{start}/)")));
     let protocols = Phase::tests("Redfish and IPMI", &["berth-bmc"], "test(/^soak::/)");
-    [protocols].into_iter().chain(in_labs).collect()
+    let messages = Phase::integration_tests("mail and webhooks", "test(/^notifications::/)");
+    [protocols, messages].into_iter().chain(in_labs).collect()
 }
 
 /// Runs the phases one after the other, also after a failure.

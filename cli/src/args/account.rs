@@ -47,7 +47,19 @@ pub(crate) enum Verb {
         #[arg(long = "revoke", alias = "take", value_name = "ROLE[@PROJECT]", value_parser = parse_grant, value_delimiter = ',')]
         take: Vec<Grant>,
     },
-    /// Create a join token with which a person gets a certificate for this account
+    /// Remove the password or a passkey with which an account logs in to the web console
+    #[command(group = clap::ArgGroup::new("login").required(true))]
+    RemoveLogin {
+        /// Name of the account
+        name: String,
+        /// Remove the password, with its second factor
+        #[arg(long, group = "login")]
+        password: bool,
+        /// Remove this passkey; 'berth account list' shows the names
+        #[arg(long, value_name = "NAME", group = "login", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        passkey: Option<String>,
+    },
+    /// Invite a person to this account, with a command for a certificate or a link for a browser
     Invite {
         /// Name of the account
         name: String,

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use berth_model::Bytes;
+use berth_model::{Bytes, TimeZone};
 use berth_view::spec::{Interval, TimeOfDay};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgAction, Args, Subcommand};
@@ -132,9 +132,12 @@ pub(crate) struct ScheduleSettings {
     /// Interval between backups: 6h, 7d [default: 1d]
     #[arg(long, value_name = "SPAN")]
     pub(crate) every: Option<Interval>,
-    /// Time in UTC from which intervals are counted; 7d means on Sundays [default: 00:00]
+    /// Time of day from which intervals are counted; 7d means on Sundays [default: 00:00]
     #[arg(long, value_name = "HH:MM")]
     pub(crate) at: Option<TimeOfDay>,
+    /// Time zone of --at and of the days that are kept: Europe/Berlin [default: UTC]
+    #[arg(long, value_name = "ZONE")]
+    pub(crate) time_zone: Option<TimeZone>,
     /// Keep so many of the newest backups of each VM; without any rule, all are kept
     #[arg(long, value_name = "COUNT")]
     pub(crate) keep_last: Option<u32>,

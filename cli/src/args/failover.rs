@@ -186,7 +186,7 @@ fn parse_span_or(word: &str, text: &str) -> Result<Duration, String> {
     if span.is_zero() { Err(format!("give a longer time, or '{word}'")) } else { Ok(span) }
 }
 
-fn parse_reserve(text: &str) -> Result<CapacityReserve, String> {
+pub(crate) fn parse_reserve(text: &str) -> Result<CapacityReserve, String> {
     match text.to_ascii_lowercase().as_str() {
         "none" | "0" => Ok(CapacityReserve::None),
         "rack" => Ok(CapacityReserve::Rack),

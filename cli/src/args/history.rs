@@ -43,6 +43,10 @@ pub(crate) enum HistoryVerb {
     MigrationSettings(SingletonArgs),
     /// Show the changes of the cluster's settings for failover and migrations, or with --revision those of failover
     HaSettings(SingletonArgs),
+    /// Show who changed receivers, silences and single sign-on
+    Settings(ChangeArgs),
+    /// Show when the cluster recorded messages about problems
+    Notifications(ChangeArgs),
     /// Show the changes of Ceph, or with --revision its earlier state
     Ceph(SingletonArgs),
     /// Show who started and cancelled the drain of a host, or with --revision its earlier state

@@ -159,7 +159,7 @@ pub(crate) enum TaintChange {
     Remove(String, Option<Effect>),
 }
 
-fn parse_taint_change(text: &str) -> Result<TaintChange, String> {
+pub(crate) fn parse_taint_change(text: &str) -> Result<TaintChange, String> {
     if let Some(removed) = text.strip_suffix('-') {
         let (key, effect) = split_effect(removed)?;
         if key.contains('=') || key.is_empty() {

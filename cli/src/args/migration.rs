@@ -92,7 +92,8 @@ pub(crate) struct SettingsArgs {
     pub(crate) request_id: Option<String>,
 }
 
-#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(ValueEnum, serde::Serialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum RebalanceMode {
     /// Only with 'berth proposals --execute'
     Manual,

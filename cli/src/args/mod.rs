@@ -23,10 +23,13 @@ pub(crate) mod network_object;
 pub(crate) mod placement;
 pub(crate) mod pool;
 pub(crate) mod preflight;
+pub(crate) mod problem;
 pub(crate) mod project;
+pub(crate) mod receiver;
 pub(crate) mod secret;
 pub(crate) mod site_network;
 pub(crate) mod snapshot;
+pub(crate) mod sso;
 pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod update;
@@ -42,6 +45,8 @@ use std::time::Duration;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgGroup, ArgMatches, Args as ClapArgs, FromArgMatches as _, Parser, Subcommand, ValueEnum};
+
+use crate::manifest::Kind;
 
 /// Manage virtual machines and the Berth cluster that runs them
 #[derive(Parser, Debug)]
@@ -152,7 +157,7 @@ pub(crate) enum Command {
     /// Create the objects of manifests, and update those that differ
     ///
     /// Fields that a manifest does not set stay as they are; to remove the values of a field, set it to an empty value,
-    /// such as `devices: []`. Only the specs of policies, budgets, load balancers and address pools are replaced as a whole. After a
+    /// such as `devices: []`. Only the specs of policies, budgets, load balancers, address pools, receivers and single sign-on are replaced as a whole. After a
     /// failure, the command continues with the next object, and exits with 1 at the end; it stops only if no controller is
     /// available. It can be repeated.
     Apply(Apply),
@@ -162,6 +167,41 @@ pub(crate) enum Command {
     /// Those that do not exist are skipped. After a failure, the command continues with the next object, and exits with 1 at
     /// the end; it stops only if no controller is available. It can be repeated.
     Delete(Delete),
+    /// Print the cluster as manifests, or with --project the objects of one project
+    ///
+    /// The data of secrets and disks, user data and uploaded images are not exported, and applying the export does not
+    /// change them. Objects that belong to a guest cluster or to clients of the Kubernetes API are left out.
+    Export {
+        /// Only this kind, as in manifests; may be repeated
+        #[arg(long = "kind", value_name = "KIND", value_delimiter = ',')]
+        kinds: Vec<Kind>,
+    },
+    /// List the problems of the cluster, with their causes and remedies
+    ///
+    /// The first line and the exit code are those of a monitoring plugin: 0 for OK, 1 for a warning, 2 for a critical problem or
+    /// if no controller answers, and 3 for any other failure. Silenced problems and those of the severity info do not count.
+    Health {
+        /// Also list silenced problems
+        #[arg(long)]
+        all: bool,
+    },
+    /// Manage silences, which stop the messages about problems for a time
+    #[command(subcommand)]
+    Silence(problem::SilenceVerb),
+    /// Manage receivers, which get mails or webhooks about problems
+    #[command(subcommand)]
+    Receiver(receiver::Verb),
+    /// Collect one file for a bug report, without secrets
+    ///
+    /// It has the state of the cluster, if that answers, and the logs and configuration of this machine, which may need root.
+    Support {
+        /// New file to write, which only you can read [default: berth-support-TIME.tar.gz]
+        #[arg(long, value_name = "FILE", value_parser = crate::input::parse_regular_path)]
+        file: Option<PathBuf>,
+    },
+    /// Manage single sign-on with an identity provider
+    #[command(subcommand)]
+    Sso(sso::Verb),
     /// Edit an object as a manifest, in the editor that VISUAL or EDITOR names
     Edit {
         /// Kind of object to edit
@@ -346,6 +386,7 @@ fn csv_error(command: &clap::Command) -> clap::Error {
     error
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "each is a switch that a person sets or does not")]
 #[derive(ClapArgs, Debug)]
 pub(crate) struct Apply {
     /// Manifest, or directory with manifests; `-` is standard input; may be repeated
@@ -354,6 +395,21 @@ pub(crate) struct Apply {
     /// Only check the changes, and show what would change and which hosts new VMs would get
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Like --dry-run, but show only what would change, each field before and after
+    #[arg(long)]
+    pub(crate) diff: bool,
+    /// Also delete objects of these kinds that the manifests lack; needs --project or --all-projects
+    ///
+    /// `config` stands for all kinds without data. These must be named: `VirtualMachine`, `Volume`, `GuestCluster`, `Image`, `Secret`
+    /// and `Pool`. The command lists what it will delete, and asks. It deletes nothing if any manifest fails.
+    #[arg(long, value_name = "KIND,...", value_delimiter = ',', value_parser = parse_pruned)]
+    pub(crate) prune: Vec<PrunedKinds>,
+    /// Prune in all projects, and also what belongs to none
+    #[arg(short = 'A', long, requires = "prune")]
+    pub(crate) all_projects: bool,
+    /// Prune without asking for confirmation
+    #[arg(long, requires = "prune")]
+    pub(crate) yes: bool,
     /// If a change requires a stopped VM, stop it, change it and start it again
     #[arg(long)]
     pub(crate) restart: bool,
@@ -363,6 +419,20 @@ pub(crate) struct Apply {
     /// Maximum time to wait for each object
     #[arg(long, value_name = "SPAN", value_parser = crate::duration::parse, default_value = "5m")]
     pub(crate) wait_timeout: Duration,
+}
+
+/// What one value of `--prune` stands for.
+#[derive(Clone, Debug)]
+pub(crate) struct PrunedKinds(pub(crate) Vec<Kind>);
+
+fn parse_pruned(text: &str) -> Result<PrunedKinds, String> {
+    if text.eq_ignore_ascii_case("config") {
+        return Ok(PrunedKinds(
+            Kind::ALL.iter().copied().filter(|kind| !kind.is_permanent() && !kind.has_data()).collect(),
+        ));
+    }
+    let kind: Kind = text.parse().map_err(|reason| format!("{reason}; or write 'config'"))?;
+    if kind.is_permanent() { Err("hosts and settings are never pruned".into()) } else { Ok(PrunedKinds(vec![kind])) }
 }
 
 #[derive(ClapArgs, Debug)]

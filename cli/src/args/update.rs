@@ -74,7 +74,7 @@ pub(crate) struct SettingsArgs {
     /// Roll out an offered version without approval
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true")]
     pub(crate) automatic: Option<bool>,
-    /// Maintenance window in UTC, such as 'Sat,Sun 22:00-04:00'; '' for any time
+    /// Maintenance window, such as 'Sat,Sun 22:00-04:00 Europe/Berlin', in UTC without a zone; '' for any time
     #[arg(long, value_name = "TIMES")]
     pub(crate) window: Option<String>,
     /// Hosts of one rack that are updated at once; 0 for a tenth of all hosts, from 1 to 20

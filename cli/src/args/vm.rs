@@ -112,6 +112,13 @@ pub(crate) enum Verb {
     Restart(StopArgs),
     /// Rename a stopped VM; its guest gets the new hostname at the next start
     Rename(Rename),
+    /// Show the notes of a VM, or replace them
+    Notes {
+        /// Name of the VM
+        name: String,
+        /// New notes, at most 4096 bytes; '' removes them
+        text: Option<String>,
+    },
     /// Reset a running VM, like its reset button
     Reset(VmChangeArgs),
     /// Pause a running VM

@@ -79,6 +79,9 @@ impl VmService for ScriptedController {
     async fn update_vm(&self, _: Request<v1::UpdateVmRequest>) -> Result<Response<v1::VmAnswer>, Status> {
         Err(Status::unimplemented("this server is only asked to start VMs"))
     }
+    async fn set_notes(&self, _: Request<v1::SetNotesRequest>) -> Result<Response<v1::VmAnswer>, Status> {
+        Err(Status::unimplemented("this server is only asked to start VMs"))
+    }
     async fn rename_vm(&self, _: Request<v1::RenameVmRequest>) -> Result<Response<v1::VmAnswer>, Status> {
         Err(Status::unimplemented("this server is only asked to start VMs"))
     }

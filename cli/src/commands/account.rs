@@ -5,6 +5,7 @@ use berth_proto::v1;
 use berth_proto::v1::account_service_client::AccountServiceClient;
 use berth_view::{AccountView, ListView, RoleView, WhoAmIView};
 
+use super::request::{plain_write, send};
 use super::token::Joiner;
 use super::{Session, WriteOptions, require_field};
 use crate::args::Output;
@@ -50,6 +51,18 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
             let request = v1::UpdateAccountRequest { write: Some(write), name, give, take };
             let call = |channel, request| async move { service_client(channel).update_account(request).await };
             session.client.call(&request_kind, request, call).await?
+        }
+        Verb::RemoveLogin { name, password: _, passkey } => {
+            // To the API, it would mean the caller's.
+            if name.is_empty() {
+                return Err(Failure::usage("the name of the account is empty"));
+            }
+            let what = passkey.as_ref().map_or_else(|| "password".to_owned(), |passkey| format!("passkey {passkey:?}"));
+            let (write, kind) = plain_write(None, ACCOUNT_CHECK_COMMAND.into());
+            let (account, passkey) = (name.clone(), passkey.unwrap_or_default());
+            let request = v1::RemoveLoginRequest { write, confirmation: String::new(), account, passkey };
+            send!(session, &kind, super::web::service_client, remove_login, request)?;
+            return print_deleted(&mut session, &format!("removed the {what} of account {name}\n"));
         }
         Verb::Invite { name, join_token } => {
             return super::token::create_join_token(
@@ -100,7 +113,11 @@ pub(super) async fn run_role(mut session: Session<'_>, verb: RoleVerb) -> Result
             let call = |channel, request| async move { service_client(channel).list_roles(request).await };
             let answer = session.client.call(&RequestKind::Read, request, call).await?;
             let views = answer.roles.into_iter().map(RoleView::from).collect();
-            let list = ListView::new("Role", answer.revision, views);
+            let mut list = ListView::new("Role", answer.revision, views);
+            // A built-in role has no project, and a manifest may not have an empty one.
+            for role in list.items.iter_mut().filter(|role| role.built_in && session.global.output == Output::Yaml) {
+                role.metadata.project = "default".into();
+            }
             session.print(&list, |_| render::account::roles(&list.items))?;
             return Ok(ExitStatus::Ok);
         }

@@ -112,9 +112,9 @@ async fn fetch_manifest(session: &mut Session<'_>, kind: EditableKind, name: &st
     Ok(keep_editable_fields(value))
 }
 
-fn keep_editable_fields(mut value: Value) -> Value {
+pub(super) fn keep_editable_fields(mut value: Value) -> Value {
     if let Some(object) = value.as_object_mut() {
-        object.retain(|key, _| !["status", "usage", "builtIn"].contains(&key.as_str()));
+        object.retain(|key, _| !["status", "usage", "builtIn", "logins"].contains(&key.as_str()));
     }
     if let Some(metadata) = value.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.retain(|key, _| ["name", "project", "labels", "annotations"].contains(&key.as_str()));
@@ -172,7 +172,7 @@ async fn apply_file(
     let (source, text) = manifest::read_text(path)?;
     let mut objects = manifest::parse(&source, &text)?;
     let same = |object: &manifest::Object| {
-        object.metadata().name.as_str() == name && Some(object.kind()) == original["kind"].as_str()
+        object.metadata().name.as_str() == name && Some(object.kind().name()) == original["kind"].as_str()
     };
     if objects.len() != 1 || !objects.iter().all(same) {
         return Err(Failure::failed(format!("the file must contain only {name}, with its kind and name"))

@@ -79,7 +79,7 @@ async fn explain(session: &mut Session<'_>, name: String) -> Result<(), Failure>
     session.print(&explanation, |_| render::failover::explanation(&explanation))
 }
 
-async fn get(session: &mut Session<'_>, wait_ms: u32) -> Result<v1::FailoverSettingsAnswer, Failure> {
+pub(super) async fn get(session: &mut Session<'_>, wait_ms: u32) -> Result<v1::FailoverSettingsAnswer, Failure> {
     let request = v1::GetFailoverSettingsRequest { consistency: session.consistency(), wait_ms };
     send!(session, &RequestKind::Read, service_client, get_failover_settings, request)
 }
@@ -173,7 +173,7 @@ async fn change_or_show_settings(session: &mut Session<'_>, args: SettingsArgs) 
 }
 
 /// Says what the mode means for hosts, and on which of them it has no effect.
-fn describe_mode(session: &mut Session<'_>, answer: &v1::FailoverSettingsAnswer) -> Result<(), Failure> {
+pub(super) fn describe_mode(session: &mut Session<'_>, answer: &v1::FailoverSettingsAnswer) -> Result<(), Failure> {
     let (settings, printer) = (settings_of(answer)?, &mut *session.printer);
     let (without_keeper, without_bmc) = (&answer.hosts_without_keeper, &answer.hosts_without_bmc);
     let (meaning, gaps) = if settings.mode() == v1::FailoverMode::Bmc {

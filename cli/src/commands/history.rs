@@ -45,10 +45,19 @@ pub(super) async fn list_object_changes(
 }
 
 pub(super) async fn list(session: Session<'_>, changes: ChangeArgs) -> Result<ExitStatus, Failure> {
+    list_of_kind(session, v1::ObjectKind::Unspecified, changes).await
+}
+
+pub(super) async fn list_of_kind(
+    session: Session<'_>,
+    kind: v1::ObjectKind,
+    changes: ChangeArgs,
+) -> Result<ExitStatus, Failure> {
     let ChangeArgs { since, actor, limit } = changes;
     let consistency = session.consistency();
     let request = v1::ListHistoryRequest {
         consistency,
+        kind: kind.into(),
         since_revision: since,
         actor,
         limit,

@@ -19,12 +19,14 @@ mod drain_tests;
 mod edit;
 #[cfg(test)]
 mod equivalent_tests;
+mod export;
 mod failover;
 #[cfg(test)]
 mod failover_tests;
 mod follow;
 mod history;
 mod host;
+mod identity_provider;
 mod image;
 mod instancetype;
 mod job;
@@ -42,14 +44,17 @@ mod network_object;
 mod pool;
 mod preference;
 mod preflight;
+mod problem;
 mod project;
 #[cfg(test)]
 mod protection_tests;
+mod receiver;
 mod request;
 mod secret;
 mod snapshot;
 mod sso;
 mod storageclass;
+mod support;
 #[cfg(test)]
 mod testing;
 mod token;
@@ -191,6 +196,12 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
             let objects = apply::read_manifests(&args.files, &global.project)?.objects;
             Box::pin(delete::run(Session::open(global, printer)?, args, objects)).await
         }
+        Command::Export { kinds } => Box::pin(export::run(Session::open(global, printer)?, kinds)).await,
+        Command::Health { all } => Ok(Box::pin(problem::health(global, printer, all)).await),
+        Command::Silence(verb) => Box::pin(problem::silence(Session::open(global, printer)?, verb)).await,
+        Command::Receiver(verb) => Box::pin(receiver::run(Session::open(global, printer)?, verb)).await,
+        Command::Sso(verb) => Box::pin(identity_provider::run(Session::open(global, printer)?, verb)).await,
+        Command::Support { file } => Box::pin(support::run(global, printer, file)).await,
         Command::Kubeconfig { server, file } => {
             Box::pin(kubeconfig::run(Session::open(global, printer)?, server, file.as_deref())).await
         }
@@ -323,6 +334,10 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                     history::list_object_changes(session, v1::ObjectKind::ClusterMobility, args.with_name("mobility"))
                         .await
                 }
+                HistoryVerb::Settings(args) => history::list_of_kind(session, v1::ObjectKind::Settings, args).await,
+                HistoryVerb::Notifications(args) => {
+                    history::list_of_kind(session, v1::ObjectKind::Notifications, args).await
+                }
                 HistoryVerb::HaSettings(args) => history::show_failover_settings(session, args).await,
                 HistoryVerb::UpdateSettings(args) => {
                     history::list_object_changes(session, v1::ObjectKind::UpdateSettings, args.with_name("updates"))
@@ -373,6 +388,7 @@ async fn run_vm(session: Session<'_>, verb: vm_args::Verb) -> Result<ExitStatus,
         vm_args::Verb::Stop { vms, force } => Box::pin(vm::selected::stop(session, vms, force)).await,
         vm_args::Verb::Restart(change) => Box::pin(vm::restart::run(session, change)).await,
         vm_args::Verb::Rename(rename) => vm::rename::run(session, rename).await,
+        vm_args::Verb::Notes { name, text } => Box::pin(vm::notes::run(session, name, text)).await,
         vm_args::Verb::Reset(change) => Box::pin(vm::reset::run(session, change)).await,
         vm_args::Verb::Pause(change) => Box::pin(vm::pause::run(session, change)).await,
         vm_args::Verb::Resume(change) => Box::pin(vm::resume::run(session, change)).await,

@@ -20,6 +20,29 @@ macro_rules! send {
 }
 pub(super) use send;
 
+/// The views of all objects of a list. Returns from the function on a failure.
+macro_rules! list_all {
+    ($session:expr, $service:path, $method:ident, $request:ident { $($field:ident),* }, pages of $items:ident as $view:ty) => {{
+        let mut request = v1::$request { consistency: $session.consistency(), $($field,)* ..Default::default() };
+        let (mut views, kind) = (Vec::new(), $crate::client::RequestKind::Read);
+        loop {
+            let page = $crate::commands::request::send!($session, &kind, $service, $method, request.clone())?;
+            views.extend(page.$items.into_iter().map(<$view>::from));
+            if page.next_page_token.is_empty() {
+                break views;
+            }
+            request.page_token = page.next_page_token;
+        }
+    }};
+    ($session:expr, $service:path, $method:ident, $request:ident { $($field:ident),* }, $items:ident as $view:ty) => {{
+        let request = v1::$request { consistency: $session.consistency(), $($field,)* };
+        let kind = $crate::client::RequestKind::Read;
+        let answer = $crate::commands::request::send!($session, &kind, $service, $method, request)?;
+        answer.$items.into_iter().map(<$view>::from).collect::<Vec<_>>()
+    }};
+}
+pub(super) use list_all;
+
 /// The answer, or none if the object or its project does not exist.
 pub(super) fn none_if_not_found<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
     match answer {
@@ -74,6 +97,11 @@ pub(super) fn command_in(project: &str, arguments: &str) -> String {
 /// A secret as `PROJECT/NAME`, for objects that belong to no project.
 pub(super) fn qualified_secret(project: &str, secret: String) -> String {
     if secret.contains('/') { secret } else { format!("{project}/{secret}") }
+}
+
+/// The same for an optional secret, where an empty name means none.
+pub(super) fn qualify_secret(project: &str, secret: &mut Option<String>) {
+    *secret = secret.take().filter(|name| !name.is_empty()).map(|name| qualified_secret(project, name));
 }
 
 /// Whether a change that was built on what had been read is built again, because the object has changed since. The status of a

@@ -41,10 +41,11 @@ pub(super) async fn run(global: &Global, printer: &mut Printer, login: Login) ->
     place.prepare(pin)?;
 
     let login_start = berth_join::login_start(&endpoints, pin).await.map_err(join_failure)?;
-    let v1::LoginStartResponse { issuer, client_id, scopes, ca } = login_start;
+    let v1::LoginStartResponse { issuer, client_id, scopes, ca, client_secret } = login_start;
     let authorities = (!ca.is_empty()).then_some(ca.as_bytes());
     let provider = Provider::new(&issuer, authorities).map_err(|error| provider_failure(&error))?;
-    let waiting = provider.start_login(&client_id, &scopes).await.map_err(|error| provider_failure(&error))?;
+    let waiting =
+        provider.start_login(&client_id, &client_secret, &scopes).await.map_err(|error| provider_failure(&error))?;
     // Also with --quiet, because the login cannot continue without it.
     printer.print_prompt(&format!("log in at {}\nwith the code {}", waiting.login_url, waiting.user_code));
     let id_token = tokio::select! {

@@ -33,6 +33,9 @@ struct NewToken {
     token: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     command: String,
+    /// For a person: what a browser opens instead of the command.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    link: Option<String>,
 }
 
 /// Who may join with a token.
@@ -76,6 +79,7 @@ async fn create_token(session: &mut Session<'_>, request: TokenRequest<'_>) -> R
         lasting_seconds: valid_for.as_secs().max(1),
         purpose: Some(purpose),
         hosts,
+        confirmation: String::new(),
     };
     let call = |channel, query| async move { service_client(channel).create_token(query).await };
     session.client.call(&request_kind, query, call).await?;
@@ -97,6 +101,9 @@ pub(super) async fn create_join_token(
 ) -> Result<ExitStatus, Failure> {
     let new_token = new_join_token(&mut session, joiner, join_token).await?;
     session.print(&new_token, |_| format!("{}\n", new_token.command))?;
+    if let Some(link) = new_token.link.filter(|_| session.global.output == Output::Table) {
+        session.printer.print_note(&format!("or, instead of the command, open this link in a browser:\n{link}"));
+    }
     Ok(ExitStatus::Ok)
 }
 
@@ -154,7 +161,9 @@ async fn new_join_token(
         "{instruction}; its token is valid for {} and can be used {uses}:",
         describe_duration(valid_for)
     ));
-    Ok(NewToken { name: token.name.clone(), token: token.reveal().to_string(), command })
+    let server = endpoints.first().filter(|_| role == v1::IdentityRole::Operator);
+    let link = server.map(|server| format!("https://{server}/login#code={}", token.reveal_secret()));
+    Ok(NewToken { name: token.name.clone(), token: token.reveal().to_string(), command, link })
 }
 
 fn describe_duration(span: Duration) -> String {
@@ -179,8 +188,12 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
                 "this token authenticates as {account} for {}; save it, because it is not shown again, and use it with --token or BERTH_TOKEN",
                 describe_duration(valid_for)
             ));
-            let new_token =
-                NewToken { name: token.name.clone(), token: token.reveal().to_string(), command: String::new() };
+            let new_token = NewToken {
+                name: token.name.clone(),
+                token: token.reveal().to_string(),
+                command: String::new(),
+                link: None,
+            };
             session.print(&new_token, |_| format!("{}\n", new_token.token))?;
         }
         Verb::Delete(object) => {

@@ -26,7 +26,7 @@ use crate::render;
 const STATUS_COMMAND: &str = "berth update status";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-fn service_client(channel: Channel) -> UpdateServiceClient<Channel> {
+pub(super) fn service_client(channel: Channel) -> UpdateServiceClient<Channel> {
     UpdateServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 
@@ -69,7 +69,7 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
     Ok(ExitStatus::Ok)
 }
 
-async fn get(session: &mut Session<'_>) -> Result<v1::UpdatesAnswer, Failure> {
+pub(super) async fn get(session: &mut Session<'_>) -> Result<v1::UpdatesAnswer, Failure> {
     let request = v1::GetUpdatesRequest { consistency: session.consistency() };
     send!(session, &RequestKind::Read, service_client, get_updates, request)
 }

@@ -20,7 +20,7 @@ use crate::render;
 
 const LIST_COMMAND: &str = "berth web session list";
 
-fn service_client(channel: Channel) -> SessionServiceClient<Channel> {
+pub(super) fn service_client(channel: Channel) -> SessionServiceClient<Channel> {
     SessionServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 

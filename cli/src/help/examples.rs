@@ -28,6 +28,16 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
             "berth vm create -f web.yaml",
         ],
     ),
+    ("berth export", &["berth export", "berth export --project shop --kind Network,NetworkPolicy"]),
+    ("berth silence create", &["berth silence create --object h2 --for 4h --comment 'new mainboard'"]),
+    (
+        "berth receiver set",
+        &[
+            "berth receiver set ops --url smtp://mail.example --from berth@example.org --to ops@example.org",
+            "berth receiver set pager --url https://pager.example/berth --min-severity critical",
+        ],
+    ),
+    ("berth sso set", &["berth sso set --issuer https://id.example --client-id berth --role ops=cluster-admin"]),
     (
         "berth vm import",
         &[

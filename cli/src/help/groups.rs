@@ -10,14 +10,15 @@ pub(super) type Group = (&'static str, &'static [&'static str]);
 const PROGRAM: &[Group] = &[
     ("Virtual machines", &["vm", "instancetype", "preference", "secret"]),
     ("Guest clusters", &["kube"]),
-    ("Manifests", &["apply", "delete", "edit"]),
+    ("Manifests", &["apply", "delete", "edit", "export"]),
+    ("Problems", &["health", "silence", "receiver", "support"]),
     ("Storage", &["image", "volume", "snapshot", "backup", "pool", "storageclass", "ceph", "job"]),
     ("Networks", &["network", "lb", "address"]),
     ("Hosts and controllers", &["host", "cluster", "appliance", "update", "capacity", "top", "preflight"]),
     ("Moving VMs", &["migration", "ha", "budget", "proposals"]),
     (
         "Projects and access",
-        &["login", "web", "auth", "project", "account", "role", "token", "authority", "kubeconfig"],
+        &["login", "web", "auth", "project", "account", "role", "sso", "token", "authority", "kubeconfig"],
     ),
     ("History", &["history", "audit"]),
     ("This program", &["completion", "man", "version"]),
@@ -27,7 +28,7 @@ const VM: &[Group] = &[
     ("Create and delete", &["create", "clone", "import", "export", "adopt", "delete"]),
     ("Inspect", &["list", "show", "events", "usage", "explain", "watch"]),
     ("Start and stop", &["start", "stop", "restart", "reboot", "reset", "pause", "resume"]),
-    ("Change", &["update", "label", "rename", "move", "migrate", "disk", "cd", "nic"]),
+    ("Change", &["update", "label", "notes", "rename", "move", "migrate", "disk", "cd", "nic"]),
     ("Connect", &["console", "ssh", "port-forward", "vnc", "screenshot", "agent"]),
 ];
 

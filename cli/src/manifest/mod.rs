@@ -13,6 +13,7 @@
 
 mod network_objects;
 mod objects;
+pub(crate) mod settings;
 mod vm;
 pub(crate) mod yaml;
 
@@ -42,7 +43,10 @@ pub(crate) use vm::VmManifest;
 use yaml::outline::{Content, Node, Outline};
 
 /// Maximum size of a manifest in bytes: what servers accept in one message.
-const MAX_MANIFEST_BYTES: u64 = 4 << 20;
+pub(crate) const MAX_MANIFEST_BYTES: u64 = 4 << 20;
+
+/// The name of the settings of which a cluster has only one.
+pub(crate) const SETTINGS_NAME: &str = "cluster";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ApiVersion {
@@ -53,14 +57,30 @@ keywords!(ApiVersion { "berth/v1" => V1, });
 
 macro_rules! kinds {
     ($($kind:ident $list:ident $manifest:ty,)*) => {
+        /// In the order in which objects are created.
+        #[derive(serde::Serialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        pub(crate) enum Kind {
+            $($kind,)*
+        }
+
+        impl Kind {
+            pub(crate) const ALL: &[Self] = &[$(Self::$kind,)*];
+
+            pub(crate) const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$kind => stringify!($kind),)*
+                }
+            }
+        }
+
         /// The value of `kind`. Each list is what the `list` command of the kind prints.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        enum Kind {
+        enum DocumentKind {
             $($kind,)*
             $($list,)*
         }
 
-        impl<'de> Deserialize<'de> for Kind {
+        impl<'de> Deserialize<'de> for DocumentKind {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 let values = [$((stringify!($kind), Self::$kind), (stringify!($list), Self::$list),)*];
                 deserialize_keyword(deserializer, &values, &[$(stringify!($kind),)* $(stringify!($list),)*])
@@ -74,16 +94,9 @@ macro_rules! kinds {
         }
 
         impl Object {
-            pub(crate) const fn kind(&self) -> &'static str {
+            pub(crate) const fn kind(&self) -> Kind {
                 match self {
-                    $(Self::$kind(_) => stringify!($kind),)*
-                }
-            }
-
-            /// Position in the order in which objects are created.
-            pub(crate) const fn rank(&self) -> usize {
-                match self {
-                    $(Self::$kind(_) => Kind::$kind as usize,)*
+                    $(Self::$kind(_) => Kind::$kind,)*
                 }
             }
 
@@ -94,10 +107,10 @@ macro_rules! kinds {
             }
         }
 
-        fn parse_document(kind: Kind, source: yaml::Source<'_>, text: &str) -> Result<Vec<Object>, yaml::YamlError> {
+        fn parse_document(kind: DocumentKind, source: yaml::Source<'_>, text: &str) -> Result<Vec<Object>, yaml::YamlError> {
             match kind {
-                $(Kind::$kind => yaml::parse_one(source, text).map(|manifest| vec![Object::$kind(Box::new(manifest))]),)*
-                $(Kind::$list => {
+                $(DocumentKind::$kind => yaml::parse_one(source, text).map(|manifest| vec![Object::$kind(Box::new(manifest))]),)*
+                $(DocumentKind::$list => {
                     let List { items, .. } = yaml::parse_one::<List<$manifest>>(source, text)?;
                     Ok(items.into_iter().map(|manifest| Object::$kind(Box::new(manifest))).collect())
                 })*
@@ -113,6 +126,11 @@ kinds! {
     InstanceType InstanceTypeList InstanceTypeManifest,
     Preference PreferenceList PreferenceManifest,
     Secret SecretList SecretManifest,
+    SingleSignOn SingleSignOnList settings::SingleSignOnManifest,
+    Receiver ReceiverList settings::ReceiverManifest,
+    Host HostList settings::HostManifest,
+    FailoverSettings FailoverSettingsList settings::FailoverManifest,
+    MigrationSettings MigrationSettingsList settings::MigrationManifest,
     Pool PoolList PoolManifest,
     StorageClass StorageClassList StorageClassManifest,
     Image ImageList ImageManifest,
@@ -128,33 +146,76 @@ kinds! {
     VirtualMachine VirtualMachineList VmManifest,
     ExternalAddress ExternalAddressList ExternalAddressManifest,
     GuestCluster GuestClusterList GuestClusterManifest,
+    // Last, because they can start a rollout.
+    UpdateSettings UpdateSettingsList settings::UpdateManifest,
+}
+
+impl Kind {
+    pub(crate) const fn can_be_in_project(self) -> bool {
+        match self {
+            Self::Secret
+            | Self::Image
+            | Self::Network
+            | Self::NetworkPolicy
+            | Self::LoadBalancer
+            | Self::DisruptionBudget
+            | Self::Volume
+            | Self::VirtualMachine
+            | Self::ExternalAddress
+            | Self::GuestCluster => true,
+            Self::Project
+            | Self::Role
+            | Self::Account
+            | Self::InstanceType
+            | Self::Preference
+            | Self::SingleSignOn
+            | Self::Receiver
+            | Self::Host
+            | Self::FailoverSettings
+            | Self::MigrationSettings
+            | Self::UpdateSettings
+            | Self::Pool
+            | Self::StorageClass
+            | Self::MigrationPolicy
+            | Self::BgpPeer
+            | Self::AddressPool => false,
+        }
+    }
+
+    /// Whether manifests only change its objects, and neither create nor delete them.
+    pub(crate) const fn is_permanent(self) -> bool {
+        matches!(self, Self::Host | Self::FailoverSettings | Self::MigrationSettings | Self::UpdateSettings)
+    }
+
+    /// Whether its objects have a content that an export cannot bring back.
+    pub(crate) const fn has_data(self) -> bool {
+        matches!(
+            self,
+            Self::VirtualMachine | Self::Volume | Self::GuestCluster | Self::Image | Self::Secret | Self::Pool
+        )
+    }
+}
+
+impl std::str::FromStr for Kind {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let kinds = || Self::ALL.iter().copied();
+        kinds()
+            .find(|kind| kind.name().eq_ignore_ascii_case(text))
+            .ok_or_else(|| format!("the kinds are {}", kinds().map(Self::name).collect::<Vec<_>>().join(", ")))
+    }
 }
 
 impl Object {
     pub(crate) const fn is_in_project(&self) -> bool {
-        match self {
-            Self::Secret(_)
-            | Self::Network(_)
-            | Self::NetworkPolicy(_)
-            | Self::LoadBalancer(_)
-            | Self::DisruptionBudget(_)
-            | Self::Volume(_)
-            | Self::VirtualMachine(_)
-            | Self::ExternalAddress(_)
-            | Self::GuestCluster(_) => true,
-            Self::Image(image) => image.spec.is_private,
-            Self::Project(_)
-            | Self::Role(_)
-            | Self::Account(_)
-            | Self::InstanceType(_)
-            | Self::Preference(_)
-            | Self::Pool(_)
-            | Self::StorageClass(_)
-            | Self::MigrationPolicy(_)
-            | Self::BgpPeer(_)
-            | Self::AddressPool(_) => false,
-        }
+        if let Self::Image(image) = self { image.spec.is_private } else { self.kind().can_be_in_project() }
     }
+}
+
+/// The manifest of an object that has only a name and a spec.
+pub(crate) fn document(kind: Kind, name: &str, spec: &impl serde::Serialize) -> serde_json::Value {
+    serde_json::json!({ "apiVersion": berth_view::API_VERSION, "kind": kind, "metadata": { "name": name }, "spec": spec })
 }
 
 /// The content of manifest files.
@@ -171,7 +232,7 @@ pub(crate) struct Manifests {
 struct Head {
     #[serde(rename = "apiVersion")]
     _api_version: ApiVersion,
-    kind: Kind,
+    kind: DocumentKind,
 }
 
 #[derive(Deserialize, Debug)]
@@ -209,8 +270,19 @@ pub(crate) struct Metadata {
 type Ignored = Option<IgnoredAny>;
 
 /// Names of such fields, which no message suggests.
-const ONLY_EXPORTED: [&str; 10] =
-    ["uid", "generation", "revision", "createdAt", "deletedAt", "finalizers", "owners", "status", "builtIn", "usage"];
+const ONLY_EXPORTED: [&str; 11] = [
+    "uid",
+    "generation",
+    "revision",
+    "createdAt",
+    "deletedAt",
+    "finalizers",
+    "owners",
+    "status",
+    "builtIn",
+    "usage",
+    "logins",
+];
 
 /// Defines manifests with their fields besides `apiVersion`, `kind`, `metadata` and `status`.
 macro_rules! manifests {
@@ -246,6 +318,22 @@ pub(crate) fn read_all(paths: &[PathBuf]) -> Result<Manifests, Failure> {
         manifests.warnings.extend(size_warnings(&name, &text));
     }
     Ok(manifests)
+}
+
+/// Fails if a directory has a subdirectory or a broken link, whose objects would seem to be missing.
+pub(crate) fn require_all_read(paths: &[PathBuf]) -> Result<(), Failure> {
+    let named: Vec<_> = paths.iter().filter_map(|path| path.canonicalize().ok()).collect();
+    for directory in paths.iter().filter(|path| path.is_dir()) {
+        for entry in directory.read_dir()? {
+            let entry = entry?;
+            let (path, is_hidden) = (entry.path(), entry.file_name().to_string_lossy().starts_with('.'));
+            if !(is_hidden || path.is_file() || path.canonicalize().is_ok_and(|path| named.contains(&path))) {
+                return Err(Failure::failed(format!("{} is not read, so its objects would be pruned", path.display()))
+                    .hint("name it with another --file, or move it away"));
+            }
+        }
+    }
+    Ok(())
 }
 
 fn size_warnings(source: &str, text: &str) -> Vec<String> {
@@ -316,25 +404,35 @@ pub(crate) fn read_text(path: &Path) -> Result<(String, String), Failure> {
 pub(crate) fn parse(source: &str, text: &str) -> Result<Vec<Object>, Failure> {
     // YAML also knows the line ends of Windows and of old Macs.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let mut objects = Vec::new();
+    // A list without items is a document too.
+    let (mut objects, mut has_document) = (Vec::new(), false);
     for (lines_before, document) in split_documents(&text) {
         let source = yaml::Source { name: source, lines_before };
         // Empty documents have no head.
         if let Some(Head { kind, .. }) = yaml::parse_all(source, document)?.first() {
+            has_document = true;
             objects.extend(parse_document(*kind, source, document)?);
         }
     }
     for object in objects.iter().filter(|object| !matches!(object, Object::Volume(_))) {
-        let (kind, name) = (object.kind(), &object.metadata().name);
+        let (kind, name) = (object.kind().name(), &object.metadata().name);
         let problem = match object {
             _ if name.is_long() => "only the name of a volume may have more than 63 characters",
             Object::Image(_) => continue,
+            Object::SingleSignOn(_)
+            | Object::FailoverSettings(_)
+            | Object::MigrationSettings(_)
+            | Object::UpdateSettings(_)
+                if name.as_str() != SETTINGS_NAME =>
+            {
+                "a cluster has only one, with the name \"cluster\""
+            }
             _ if name.has_dots() => "only the name of an image or volume may have dots",
             _ => continue,
         };
         return Err(Failure::failed(format!("{source}: {kind} {name}: {problem}")).code("BE-1007"));
     }
-    if objects.is_empty() {
+    if !has_document {
         return Err(Failure::failed(format!("{source} contains no document")).code("BE-1007"));
     }
     Ok(objects)
@@ -358,11 +456,14 @@ fn split_documents(text: &str) -> Vec<(usize, &str)> {
 }
 
 fn require_only_vms(source: &str, objects: Vec<Object>) -> Result<Vec<VmManifest>, Failure> {
+    if objects.is_empty() {
+        return Err(Failure::failed(format!("{source} contains no VM")).code("BE-1007"));
+    }
     let vm = |object| match object {
         Object::VirtualMachine(vm) => Ok(*vm),
         other => Err(Failure::failed(format!(
             "{source} contains the {} {}, and this command creates only VMs",
-            other.kind(),
+            other.kind().name(),
             other.metadata().name
         ))
         .code("BE-1007")

@@ -39,6 +39,8 @@ manifests! {
         /// Each as `role@project`, or `role` for the whole cluster.
         #[serde(default)]
         roles: Option<Vec<String>>,
+        #[serde(rename = "logins")]
+        _logins: Ignored,
     }
     /// A named size of VMs.
     InstanceTypeManifest {
@@ -77,7 +79,7 @@ manifests! {
         #[serde(rename = "status")]
         _status: Ignored,
     }
-    /// A secret. Its content is in one of the two fields, and is never exported.
+    /// A secret. Its content is in one of the two fields, and is never exported; without it, the secret must exist.
     SecretManifest {
         /// Content of the secret, as text.
         data: Option<String>,

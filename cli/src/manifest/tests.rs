@@ -294,8 +294,8 @@ quota: { vms: 10, memory: 64GiB }
 ---
 ";
     let mut objects = parse("all.yaml", text).unwrap();
-    objects.sort_by_key(Object::rank);
-    let found: Vec<_> = objects.iter().map(|object| (object.kind(), object.metadata().name.as_str())).collect();
+    objects.sort_by_key(Object::kind);
+    let found: Vec<_> = objects.iter().map(|object| (object.kind().name(), object.metadata().name.as_str())).collect();
     assert_eq!(found, [("Project", "shop"), ("Network", "lan")]);
     let Object::Project(project) = &objects[0] else { panic!() };
     assert_eq!(project.quota().unwrap(), Some([("memory".to_owned(), 64 << 30), ("vms".to_owned(), 10)].into()));

@@ -7,18 +7,52 @@ use berth_view::{AccountView, AuthorityStatusView, AuthorityView, RoleView, Toke
 
 use super::table::{Cell, Table};
 use super::{Style, fields, format_age, text_or_dash};
+use crate::args::sso::SingleSignOnSpec;
 
 pub(crate) fn list(accounts: &[AccountView], style: Style) -> String {
     if accounts.is_empty() {
         return String::new();
     }
-    let mut table = Table::new(["NAME", "ROLES", "AGE"]);
+    let mut table = Table::new(["NAME", "ROLES", "AGE", "LOGINS"]);
+    if accounts.iter().all(|one| one.logins.is_none()) {
+        table.hide_column(3);
+    }
     for one in accounts {
         let roles = one.roles.join(", ");
         let age = format_age(style.now.since(one.metadata.created_at));
-        table.add_row([Cell::plain(&one.metadata.name), Cell::plain(text_or_dash(&roles)), Cell::plain(age)]);
+        let mut methods = Vec::new();
+        if let Some(logins) = &one.logins {
+            methods.extend(logins.single_sign_on.then(|| "single sign-on".to_owned()));
+            methods.extend(logins.password.then(|| "password".to_owned()));
+            methods.extend(logins.passkeys.iter().map(|passkey| format!("passkey {:?}", passkey.name)));
+        }
+        table.add_row([
+            Cell::plain(&one.metadata.name),
+            Cell::plain(text_or_dash(&roles)),
+            Cell::plain(age),
+            Cell::plain(text_or_dash(&methods.join(", "))),
+        ]);
     }
     table.render(style.colour)
+}
+
+pub(crate) fn single_sign_on(spec: &SingleSignOnSpec) -> String {
+    let spec = spec.clone();
+    let rows = [
+        ("Issuer", Some(spec.issuer)),
+        ("Client", Some(spec.client_id)),
+        ("Client secret", spec.client_secret),
+        ("Device client", spec.device_client_id),
+        ("Device client secret", spec.device_client_secret),
+        ("Scopes", Some(spec.scopes.join(", "))),
+        ("Claim", spec.claim),
+        ("Domain", spec.domain),
+        ("Groups claim", spec.groups_claim),
+        ("Existing accounts", Some(if spec.existing_accounts { "yes" } else { "no" }.into())),
+        ("Authorities", spec.ca.map(|_| "its own".into())),
+    ];
+    let rows = rows.into_iter().filter_map(|(label, value)| Some((label, value?)));
+    fields(&rows.chain(spec.roles.into_iter().map(|role| ("Role", role.into()))).collect::<Vec<_>>())
 }
 
 pub(crate) fn tokens(tokens: &[TokenView], style: Style) -> String {

@@ -65,7 +65,9 @@ pub(crate) fn schedules(schedules: &[ScheduleView<'_>], style: Style) -> String 
             Cell::plain(*pool),
             Cell::plain(&spec.name),
             Cell::plain(spec.every.to_string()),
-            Cell::plain(spec.at.to_string()),
+            Cell::plain(
+                spec.time_zone.as_ref().map_or_else(|| spec.at.to_string(), |zone| format!("{} in {zone}", spec.at)),
+            ),
             Cell::plain(vms.as_deref().unwrap_or("-")),
             Cell::plain(if rules.is_empty() { "all".into() } else { rules.join(", ") }),
             Cell::plain(spec.verify_every.map_or_else(|| "-".into(), String::from)),
@@ -76,7 +78,8 @@ pub(crate) fn schedules(schedules: &[ScheduleView<'_>], style: Style) -> String 
 }
 
 pub(crate) fn status(vms: &[VmBackupsView], all_projects: bool, style: Style) -> String {
-    let mut table = Table::new(["PROJECT", "VM", "SCHEDULES", "BACKED UP", "VERIFIED", "GOOD", "DAMAGED", "LATEST"]);
+    let mut table =
+        Table::new(["PROJECT", "VM", "SCHEDULES", "BACKED UP", "VERIFIED", "GOOD", "DAMAGED", "LATEST", "NEXT"]);
     if !all_projects {
         table.hide_column(0);
     }
@@ -99,6 +102,9 @@ pub(crate) fn status(vms: &[VmBackupsView], all_projects: bool, style: Style) ->
             Cell::plain(vm.good.to_string()),
             Cell::plain(vm.damaged.to_string()),
             Cell::plain(text_or_dash(&vm.latest)),
+            Cell::plain(
+                vm.next_at.map_or_else(|| "-".into(), |time| format!("in {}", format_age(time.since(style.now)))),
+            ),
         ]);
     }
     table.render(style.colour)

@@ -24,6 +24,7 @@ pub(crate) mod network_object;
 pub(crate) mod pool;
 pub(crate) mod preference;
 pub(crate) mod preflight;
+pub(crate) mod problem;
 pub(crate) mod project;
 pub(crate) mod secret;
 pub(crate) mod snapshot;

@@ -417,11 +417,17 @@ fn one_cluster() -> v1::ClusterStatus {
         vms: 1,
         warnings: vec![
             v1::Warning {
+                subject: String::new(),
                 kind: "MemberSilent".into(),
                 member: "c3".into(),
                 message: "it has not answered for 12 s; one more loss stops the cluster".into(),
             },
-            v1::Warning { kind: "EvenVoters".into(), member: String::new(), message: "4 members vote".into() },
+            v1::Warning {
+                kind: "EvenVoters".into(),
+                member: String::new(),
+                message: "4 members vote".into(),
+                subject: String::new(),
+            },
         ],
     }
 }

@@ -5,6 +5,7 @@ use super::{
     Style, conditions, fields, indented, key_value_list, keyword, section, short_digest, text_or_dash, time_with_age,
 };
 use crate::duration::format_age;
+use berth_model::Meta;
 use berth_model::host::ThreadSet;
 use berth_view::VmView;
 use berth_view::spec::{rule_lines, tuning_lines};
@@ -107,9 +108,18 @@ pub(crate) fn show(vm: &VmView, style: Style) -> String {
     if !metadata.labels.is_empty() {
         head.push(("Labels", key_value_list(&metadata.labels)));
     }
-    if !metadata.annotations.is_empty() {
-        head.push(("Annotations", key_value_list(&metadata.annotations)));
+    let annotations = key_value_list(metadata.annotations.iter().filter(|(key, _)| *key != Meta::NOTES_ANNOTATION));
+    if !annotations.is_empty() {
+        head.push(("Annotations", annotations));
     }
+    head.extend(
+        metadata
+            .annotations
+            .get(Meta::NOTES_ANNOTATION)
+            .into_iter()
+            .flat_map(|notes| notes.lines())
+            .map(|line| ("Notes", line.to_owned())),
+    );
     head.push(("Revision", format!("{} (spec generation {})", metadata.revision, metadata.generation)));
 
     let mut spec_rows = Vec::new();

@@ -89,5 +89,13 @@ fn cluster_work(view: &Cluster, ceph: &Ceph) -> ClusterWork {
     }
 }
 
+/// Its disks and its monitor that do not work.
+pub fn daemons_down(ceph: &Ceph, member: &berth_model::ceph::CephMember) -> u64 {
+    let osds = ceph.disks_of(member.host).filter_map(|disk| disk.osd);
+    let disks = osds.filter(|osd| !ceph.health.osds_up.contains(osd)).count() as u64;
+    let lacks_monitor = member.is_monitor && !ceph.health.quorum.iter().any(|name| name == member.name.as_str());
+    disks + u64::from(lacks_monitor)
+}
+
 #[cfg(test)]
 mod tests;

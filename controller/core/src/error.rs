@@ -171,6 +171,7 @@ impl From<Rejection> for Error {
                 .hint(format!("'berth migration show {migration}' shows it, 'berth migration cancel {migration}' ends it")),
             Rejection::MigrationRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2061", message)
                 .hint("'berth vm explain' shows whether and where it can move"),
+            Rejection::SettingRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2170", message),
             Rejection::CephRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2150", message)
                 .hint("'berth ceph status' shows the hosts and disks of Ceph"),
             Rejection::FailoverRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2080", message)

@@ -269,8 +269,7 @@ impl Control {
         takes: RequiredRight<'_>,
         admit: impl Fn(&Cluster) -> Result<Body, Error>,
     ) -> Result<CommandAnswer, Error> {
-        let request = caller.request.map(|(id, hash)| (id, self.seal.keyed_hash(hash)));
-        let caller = &Caller { request, actor: caller.actor.clone() };
+        let caller = &self.with_keyed_hash(caller);
         // The leader has everything that was acknowledged. Another member may lag and needs a barrier first, or a
         // name could still refer to a deleted object.
         let mut fresh = !self.leadership().is_leader;
@@ -307,6 +306,12 @@ impl Control {
         answers
             .pop()
             .ok_or_else(|| Error::new(ErrorKind::Internal, "BE-9001", "the log returned no result for a command"))
+    }
+
+    /// The caller as the state stores it.
+    fn with_keyed_hash(&self, caller: &Caller) -> Caller {
+        let request = caller.request.map(|(id, hash)| (id, self.seal.keyed_hash(hash)));
+        Caller { request, actor: caller.actor.clone() }
     }
 
     /// The stored answer if this request was executed before.

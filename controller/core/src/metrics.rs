@@ -100,7 +100,7 @@ impl ClusterMetrics {
     }
 }
 
-fn health_level(view: &Cluster, pool: &Pool) -> Option<u64> {
+pub(crate) fn health_level(view: &Cluster, pool: &Pool) -> Option<u64> {
     matches!(pool.spec.kind, PoolKind::Rbd(_)).then(|| match view.pool_health(pool) {
         Some(health) if health.starts_with("HEALTH_OK") => 0,
         Some(health) if health.starts_with("HEALTH_WARN") => 1,

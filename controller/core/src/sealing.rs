@@ -30,6 +30,7 @@ fn reseal_error(owner: &SealedOwner, reason: &str) -> Error {
         SealedOwner::Vm { vm } => format!("the user data of VM {vm}"),
         SealedOwner::Secret { project, name } => format!("secret {project}/{name}"),
         SealedOwner::Kube(key) => format!("the Kubernetes object {key}"),
+        SealedOwner::Account(name) => format!("the password of account {name}"),
         SealedOwner::Authority => "the private key of the certificate authority".to_owned(),
     };
     let message = format!(
@@ -49,6 +50,7 @@ fn encryption_context(view: &Cluster, owner: &SealedOwner) -> Option<Vec<u8>> {
         SealedOwner::Vm { vm } => vm.0.as_str().as_bytes().to_vec(),
         SealedOwner::Secret { project, name } => view.secret(project, name)?.meta.uid.as_str().as_bytes().to_vec(),
         SealedOwner::Kube(key) => kube_context(view.kube.get(key)?.meta.uid),
+        SealedOwner::Account(name) => crate::logins::password_context(view.accounts.get(name)?),
         SealedOwner::Authority => AUTHORITY_CONTEXT.to_vec(),
     })
 }

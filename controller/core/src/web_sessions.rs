@@ -46,6 +46,8 @@ pub enum LoginEvidence {
     },
     /// The account that a verified ID token names.
     SingleSignOn(String),
+    /// An account, and its password or passkey that this controller has verified.
+    Verified(Name, LoginProof),
 }
 
 /// Request to open a session.
@@ -56,6 +58,7 @@ pub struct OpenSession {
     /// IP address of the client.
     pub address: String,
     pub browser: String,
+    pub confirmation: Option<Sha256Hash>,
 }
 
 fn is_session(token: &Token) -> bool {
@@ -71,6 +74,13 @@ fn unusable_link() -> Error {
 fn identify(view: &Cluster, evidence: &LoginEvidence, now: Timestamp) -> Result<(String, LoginProof), Error> {
     let (name, secret_hash) = match evidence {
         LoginEvidence::SingleSignOn(account) => return Ok((account.clone(), LoginProof::SingleSignOn)),
+        LoginEvidence::Verified(account, proof) => return Ok((account.to_string(), proof.clone())),
+        LoginEvidence::Link(hash) if !view.tokens.contains_key(&link_name(hash)) => {
+            let token = view.tokens.values().find(|token| token.hash == *hash && token.expires_at > now);
+            let invited = token.and_then(|token| Some((token.purpose.invited_account()?, token.meta.name.clone())));
+            let (account, name) = invited.ok_or_else(unusable_link)?;
+            return Ok((account.to_string(), LoginProof::Invitation { name, secret_hash: *hash }));
+        }
         LoginEvidence::Link(hash) => (link_name(hash), *hash),
         LoginEvidence::ApiToken { name, secret_hash } => (admit::parse_name("token name", name)?, *secret_hash),
     };
@@ -111,7 +121,7 @@ impl Control {
 
     /// Opens a session. A request with invalid evidence costs no log entry.
     pub async fn open_session(&self, request: &OpenSession) -> Result<Arc<Token>, Error> {
-        let OpenSession { secret_hash, evidence, address, browser } = request.clone();
+        let OpenSession { secret_hash, evidence, address, browser, confirmation } = request.clone();
         let (view, now) = (self.view(Consistency::Linearizable).await?, self.environment.now());
         let name = session_name(&secret_hash);
         // An earlier attempt has used up the link, and its answer was lost.
@@ -127,6 +137,7 @@ impl Control {
             proof,
             address,
             browser,
+            confirmation: confirmation.filter(|_| view.has_logins()),
         });
         let caller = Caller { actor: Actor { role: ActorRole::Operator, name: account }, request: None };
         let opened =
@@ -134,6 +145,7 @@ impl Control {
         let answer = opened.await.map_err(|error| match evidence {
             // Another browser was faster.
             LoginEvidence::Link(_) if error.code == "BE-4006" => unusable_link(),
+            LoginEvidence::Verified(..) if error.code == "BE-4006" => crate::logins::wrong_login(),
             _ => error,
         })?;
         Ok(Arc::clone(answer.view.valid_token(&name, &secret_hash, now)?))

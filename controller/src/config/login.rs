@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
-use berth_oidc::{ClientRegistration, Provider};
+use berth_model::login::SingleSignOn;
 use serde::Deserialize;
 
 /// Identity provider for single sign-on; the same on every controller. Without it, people need a token for their first
@@ -43,23 +43,26 @@ impl OidcConfig {
             self.scopes.iter().any(|scope| scope == "openid"),
             "login.scopes lacks \"openid\", without which the provider issues no ID token"
         );
-        self.provider(&self.read_ca_file()?).map(drop)
+        crate::oidc_login::provider_of(&self.to_settings()?).map(drop).context("login.issuer or login.ca is invalid")
     }
 
     /// Contents of the file `ca`; empty without one.
-    pub(crate) fn read_ca_file(&self) -> anyhow::Result<String> {
+    fn read_ca_file(&self) -> anyhow::Result<String> {
         let Some(path) = &self.ca else { return Ok(String::new()) };
         Ok(String::from_utf8(berth_pki::read_certificates(path).context("cannot read login.ca")?)?)
     }
 
-    pub(crate) fn provider(&self, authorities: &str) -> anyhow::Result<Provider> {
-        let own = (!authorities.is_empty()).then_some(authorities.as_bytes());
-        Provider::new(&self.issuer, own).context("login.issuer or login.ca is invalid")
-    }
-
-    /// Issuer and client ID that ID tokens must have.
-    pub(crate) fn client(&self) -> ClientRegistration {
-        ClientRegistration { issuer: self.issuer.clone(), client_id: self.client_id.clone() }
+    pub(crate) fn to_settings(&self) -> anyhow::Result<SingleSignOn> {
+        let (Self { issuer, client_id, claim, scopes, ca: _ }, ca) = (self.clone(), self.read_ca_file()?);
+        Ok(SingleSignOn {
+            issuer,
+            client_id,
+            scopes,
+            claim,
+            ca,
+            uses_existing_accounts: true,
+            ..SingleSignOn::default()
+        })
     }
 }
 

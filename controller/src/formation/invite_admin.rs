@@ -61,8 +61,10 @@ impl InviteAdmin {
         });
         let account = answer.map_err(|status| describe(&status, address))?.into_inner().account;
         Ok(format!(
-            "To log in as {account}, run this on your own machine within {VALID_MINUTES} minutes:\n\
+            "To log in as {account} within {VALID_MINUTES} minutes, open https://{address}/login#code={} or run this on your own \
+             machine:\n\
              berth login --token {} --endpoint {}\n",
+            token.reveal_secret(),
             *token.reveal(),
             berth_text::shell::quote(address)
         ))

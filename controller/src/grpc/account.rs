@@ -42,7 +42,7 @@ fn visible_account(reader: &Reader, account: &Account) -> Option<v1::Account> {
         project.as_ref().is_some_and(|project| reader.allows(Right::MemberRead, Some(project)))
     };
     let grants: Vec<_> = account.grants.iter().filter(|grant| is_visible(&grant.project)).map(grant_to_wire).collect();
-    (!grants.is_empty()).then(|| v1::Account { grants, ..account_to_wire(account) })
+    (!grants.is_empty()).then(|| v1::Account { grants, logins: None, ..account_to_wire(account) })
 }
 
 impl AccountService for Service {

@@ -75,8 +75,6 @@ pub(super) fn client_address<T>(request: &Request<T>) -> String {
 #[derive(Clone, Debug)]
 pub(crate) struct AuthenticatedCaller {
     pub(crate) identity: Identity,
-    /// Whether the caller was identified by a token, not by a certificate.
-    pub(crate) authenticated_by_token: bool,
 }
 
 /// Identity to which the token of a call belongs, for layers outside of the [`RoleInterceptor`], which see only the response.
@@ -161,7 +159,7 @@ impl Interceptor for RoleInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let connection = request.extensions().get::<ConnectionInfo>().ok_or_else(error::no_certificate)?;
         let peer = match &connection.peer {
-            Ok(identity) => AuthenticatedCaller { identity: identity.clone(), authenticated_by_token: false },
+            Ok(identity) => AuthenticatedCaller { identity: identity.clone() },
             Err(anonymous) => {
                 let (identity, token, holder) = authenticate_token(&self.cluster_handle, request.metadata())?;
                 anonymous.authorise();
@@ -170,7 +168,7 @@ impl Interceptor for RoleInterceptor {
                     let _ = token_identity.set(identity.clone());
                 }
                 request.extensions_mut().insert(holder);
-                AuthenticatedCaller { identity, authenticated_by_token: true }
+                AuthenticatedCaller { identity }
             }
         };
         if !self.roles.contains(&peer.identity.role()) {

@@ -60,6 +60,9 @@ write_requests! {
     v1::RemoveBmcRequest,
     v1::ConfigureUpdatesRequest, v1::StartRolloutRequest, v1::SteerRolloutRequest,
     v1::CreateLoginLinkRequest, v1::EndSessionRequest,
+    v1::SetPasswordRequest, v1::AddPasskeyRequest, v1::RemoveLoginRequest, v1::SetNotesRequest,
+    v1::PutSilenceRequest, v1::DeleteSilenceRequest, v1::PutReceiverRequest, v1::DeleteReceiverRequest,
+    v1::ConfigureSingleSignOnRequest,
     v1::PutNetworkObjectRequest, v1::DeleteNetworkObjectRequest, v1::AllowAddressRequest,
 }
 
@@ -133,7 +136,7 @@ read_requests! {
     v1::ListHistoryRequest, v1::ListVmEventsRequest, v1::GetAtRevisionRequest, v1::GetCapacityRequest,
     v1::GetHostCapacityRequest, v1::GetSurvivalRequest, v1::ListProposalsRequest, v1::ListAccountsRequest,
     v1::ListRolesRequest, v1::WhoAmIRequest, v1::VerifyHistoryRequest,
-    v1::ListSessionsRequest,
+    v1::ListSessionsRequest, v1::GetSettingsRequest,
     v1::GetUpdatesRequest, v1::PlanRolloutRequest,
     v1::ListTokensRequest, v1::GetAuthorityRequest, v1::ListAccessesRequest, v1::ListSecretsRequest,
     v1::GetPoolRequest, v1::ListPoolsRequest, v1::ListStorageClassesRequest, v1::GetSnapshotRequest,

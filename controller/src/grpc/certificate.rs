@@ -179,21 +179,18 @@ impl CertificateService for Service {
     }
 
     async fn login_start(&self, _: Request<v1::LoginStartRequest>) -> Result<Response<v1::LoginStartResponse>, Status> {
-        let logins = self.0.oidc_login.as_ref().ok_or_else(error::no_provider)?;
-        Ok(Response::new(logins.login_settings.clone()))
+        let logins = super::session::identity_provider(&self.0)?;
+        Ok(Response::new(logins.settings_for_command_line()))
     }
 
     async fn login(&self, request: Request<v1::LoginRequest>) -> Result<Response<v1::LoginResponse>, Status> {
         let from = auth::client_address(&request);
         let v1::LoginRequest { id_token, request } = request.into_inner();
-        let logins = self.0.oidc_login.as_ref().ok_or_else(error::no_provider)?;
-        let name = logins.authenticate(&id_token).await.map_err(|issue_error| error::login_failed(&issue_error))?;
-        // The latest state, because the account may have been deleted a moment ago.
+        let logins = super::session::identity_provider(&self.0)?;
+        let user = logins.authenticate(&id_token).await.map_err(|issue_error| error::login_failed(&issue_error))?;
+        // Before the account is found, so that its deletion meanwhile revokes this certificate.
         let view = self.0.cluster_handle.view(Consistency::Linearizable).await.map_err(error::status)?;
-        if !view.accounts.contains_key(name.as_str()) {
-            tracing::warn!(name, "rejected a single sign-on: there is no account with this name");
-            return Err(error::no_account(&name));
-        }
+        let name = super::session::account_of(&self.0, &logins, &user).await?;
         let cluster = view.info.map(|info| info.id.to_string()).unwrap_or_default();
         let subject = Identity::new(cluster, Role::Operator, &*name).map_err(|_| error::no_account(&name))?;
         let validity = Validity::for_duration(SystemTime::now(), authority::LOGIN_LIFETIME);

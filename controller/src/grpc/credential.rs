@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 
 use super::auth::ConnectionInfo;
 use super::certificate::issue_error_status;
-use super::{AuthenticatedCaller, ServiceContext, caller, error};
+use super::{ServiceContext, caller, error};
 use crate::authority::{self, OutdatedPeer};
 
 pub(super) struct Service(pub(super) ServiceContext);
@@ -70,12 +70,9 @@ impl CredentialService for Service {
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::TokenAnswer>, Status> {
-        // Otherwise whoever finds a token could use it to create new ones, and would keep access for ever.
-        if request.extensions().get::<AuthenticatedCaller>().is_none_or(|peer| peer.authenticated_by_token) {
-            return Err(error::certificate_required());
-        }
+        super::session::authorise_credential(&self.0, &request, &request.get_ref().confirmation).await?;
         let (caller, id, request) = caller::parse_write_request("CreateToken", request)?;
-        let v1::CreateTokenRequest { write: _, name, hash, lasting_seconds, purpose, hosts } = request;
+        let v1::CreateTokenRequest { write: _, name, hash, lasting_seconds, purpose, hosts, confirmation: _ } = request;
         let purpose = match purpose.ok_or_else(|| error::missing("purpose"))? {
             Purpose::Account(account) => PurposeRequest::Account(account),
             Purpose::Join(identity) => {

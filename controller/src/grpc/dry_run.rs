@@ -149,6 +149,9 @@ impl DryRunService for Service {
         let (run, mut results) = (control.dry_run(view), Vec::new());
         for change in changes {
             let mut result = v1::DryRunResult::default();
+            let is_about_secrets = !change.steps.is_empty()
+                && change.steps.iter().all(|step| matches!(step.request, Some(Step::UpdateSecret(_))));
+            let revision = run.control().applied_state().revision;
             for step in change.steps {
                 // Nothing here waits, so other requests would not get their turn.
                 tokio::task::yield_now().await;
@@ -162,6 +165,8 @@ impl DryRunService for Service {
                 }
                 result.unchecked.extend(run.assume_hosts_succeed(&before));
             }
+            result.unchanged =
+                is_about_secrets && result.error.is_none() && run.control().applied_state().revision == revision;
             results.push(result);
         }
         Ok(Response::new(v1::DryRunResponse { results, revision: view.revision.0 }))

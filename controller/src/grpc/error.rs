@@ -86,14 +86,15 @@ pub(super) fn login_failed(login_error: &LoginError) -> Status {
         ),
         // Another attempt would fail in the same way.
         LoginError::MissingAccountClaim(_)
+        | LoginError::UnverifiedAddress
         | LoginError::TokenRejected(
             IdTokenError::WrongIssuer | IdTokenError::WrongAudience | IdTokenError::UnsupportedAlgorithm,
         ) => {
             let hint =
-                "ask an administrator to compare [login] in controller.toml with the settings of the identity provider";
+                "ask an administrator to compare the settings of single sign-on with those of the identity provider";
             to_status(Code::Unauthenticated, "BE-4010", login_error.to_string(), Some(hint))
         }
-        LoginError::CodeRejected(_) | LoginError::OtherAttempt => {
+        LoginError::CodeRejected(_) | LoginError::OtherAttempt | LoginError::EarlierLogin => {
             to_status(Code::Unauthenticated, "BE-4010", login_error.to_string(), Some("log in again"))
         }
         LoginError::TokenRejected(_) => to_status(

@@ -97,6 +97,8 @@ pub(super) const fn kind_to_wire(kind: ObjectKind) -> v1::ObjectKind {
         ObjectKind::Rollout => v1::ObjectKind::Rollout,
         ObjectKind::RolloutMachine => v1::ObjectKind::RolloutMachine,
         ObjectKind::Ceph => v1::ObjectKind::Ceph,
+        ObjectKind::Settings => v1::ObjectKind::Settings,
+        ObjectKind::Notifications => v1::ObjectKind::Notifications,
         ObjectKind::Drain => v1::ObjectKind::Drain,
         ObjectKind::DisruptionBudget => v1::ObjectKind::DisruptionBudget,
         ObjectKind::GuestCluster => v1::ObjectKind::GuestCluster,
@@ -138,8 +140,11 @@ fn record_to_wire(record: ChangeRecord) -> v1::HistoryRecord {
     }
 }
 
-fn kube_history_error() -> Status {
-    error::malformed(&berth_proto::ConvertError::new("kind", "earlier versions of Kubernetes objects are not kept"))
+fn no_versions_error() -> Status {
+    error::malformed(&berth_proto::ConvertError::new(
+        "kind",
+        "earlier versions of settings, messages and Kubernetes objects are not kept",
+    ))
 }
 
 fn event_limit(requested: u32) -> usize {
@@ -302,8 +307,8 @@ impl HistoryService for Service {
         let (Some(kind), Some(name)) = (names.kind, names.name.clone()) else {
             return Err(error::missing("kind or name"));
         };
-        if kind == ObjectKind::Kube {
-            return Err(kube_history_error());
+        if matches!(kind, ObjectKind::Kube | ObjectKind::Settings | ObjectKind::Notifications) {
+            return Err(no_versions_error());
         }
         let view = if kind.is_in_project() {
             reader.authorise_in_project(Right::HistoryRead, &names.project)
@@ -381,7 +386,9 @@ impl HistoryService for Service {
             StoredObject::Drain(drain) => Object::Drain(super::drain::to_wire(view, &drain)),
             StoredObject::DisruptionBudget(budget) => Object::DisruptionBudget(budget_to_wire(&budget, None)),
             StoredObject::GuestCluster(cluster) => Object::GuestCluster(guest_cluster_to_wire(&cluster, None)),
-            StoredObject::Kube(_) => return Err(kube_history_error()),
+            StoredObject::Kube(_) | StoredObject::Settings(_) | StoredObject::Notifications(_) => {
+                return Err(no_versions_error());
+            }
             StoredObject::Volume(stored) => Object::Volume(volume::to_wire(&Cluster::default(), &stored)),
         };
         Ok(Response::new(v1::GetAtRevisionResponse {

@@ -41,6 +41,8 @@ pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for operations in guests, which may take ten minutes themselves.
 const OPERATION_RESPONSE_TIMEOUT: Duration = Duration::from_secs(660);
 const OPERATE_METHOD: &str = "/berth.v1.AccessService/Operate";
+const APPLY_METHOD: &str = "/berth.v1.ManifestService/ApplyManifests";
+const EXPORT_METHOD: &str = "/berth.v1.ManifestService/RenderManifests";
 /// The same for updates of a machine, whose response comes after hundreds of megabytes were sent and installed.
 const UPDATE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
 const UPDATE_METHOD: &str = "/berth.v1.SystemService/InstallUpdate";
@@ -228,13 +230,13 @@ where
             Err(refused) => return std::future::ready(Ok(note(refused.into_http()))).boxed(),
         };
         let deadline = match request.uri().path() {
-            OPERATE_METHOD => OPERATION_RESPONSE_TIMEOUT,
+            OPERATE_METHOD | APPLY_METHOD | EXPORT_METHOD => OPERATION_RESPONSE_TIMEOUT,
             UPDATE_METHOD | ORDER_METHOD => UPDATE_RESPONSE_TIMEOUT,
             _ => RESPONSE_TIMEOUT,
         };
         let kind = match request.uri().path() {
-            // It would keep others waiting for as long as its guest takes.
-            OPERATE_METHOD => BodyKind::Opaque,
+            // It would keep others waiting for as long as its guest or its command takes.
+            OPERATE_METHOD | APPLY_METHOD | EXPORT_METHOD => BodyKind::Opaque,
             method => BodyKind::Grpc(method.into()),
         };
         let charge = self.rate_limits.meter(&caller, request.body_mut(), kind);

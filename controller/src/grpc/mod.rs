@@ -34,6 +34,7 @@ mod instancetype;
 mod job;
 mod kube;
 mod limits;
+mod manifest;
 mod migration;
 mod network;
 mod network_object;
@@ -42,9 +43,11 @@ mod peer;
 mod placement;
 mod pool;
 mod preference;
+mod problem;
 mod project;
 mod secret;
 mod session;
+mod settings;
 mod snapshot;
 mod system;
 mod update;
@@ -58,6 +61,7 @@ mod web;
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_control::Control;
@@ -84,6 +88,7 @@ use berth_proto::v1::image_service_server::ImageServiceServer;
 use berth_proto::v1::instance_type_service_server::InstanceTypeServiceServer;
 use berth_proto::v1::job_service_server::JobServiceServer;
 use berth_proto::v1::login_service_server::LoginServiceServer;
+use berth_proto::v1::manifest_service_server::ManifestServiceServer;
 use berth_proto::v1::migration_service_server::MigrationServiceServer;
 use berth_proto::v1::network_object_service_server::NetworkObjectServiceServer;
 use berth_proto::v1::network_service_server::NetworkServiceServer;
@@ -91,9 +96,11 @@ use berth_proto::v1::peer_service_server::PeerServiceServer;
 use berth_proto::v1::placement_service_server::PlacementServiceServer;
 use berth_proto::v1::pool_service_server::PoolServiceServer;
 use berth_proto::v1::preference_service_server::PreferenceServiceServer;
+use berth_proto::v1::problem_service_server::ProblemServiceServer;
 use berth_proto::v1::project_service_server::ProjectServiceServer;
 use berth_proto::v1::secret_service_server::SecretServiceServer;
 use berth_proto::v1::session_service_server::SessionServiceServer;
+use berth_proto::v1::settings_service_server::SettingsServiceServer;
 use berth_proto::v1::snapshot_service_server::SnapshotServiceServer;
 use berth_proto::v1::system_service_server::SystemServiceServer;
 use berth_proto::v1::update_service_server::UpdateServiceServer;
@@ -112,6 +119,7 @@ use tower::ServiceBuilder;
 use tower::util::BoxCloneSyncService;
 
 pub(crate) use self::guest_infrastructure::GuestInfrastructure;
+pub(crate) use self::problem::Problems;
 pub(crate) use self::update_port::GrpcUpdatePort;
 use crate::access_log::AccessLog;
 use crate::config::WebConfig;
@@ -119,7 +127,7 @@ use crate::expiry::MemberCertificates;
 use crate::health::HealthReceiver;
 use crate::hosts::GrpcHosts;
 use crate::metrics::RequestMetricsLayer;
-use crate::oidc_login::OidcLogin;
+use crate::oidc_login::IdentityProviders;
 use crate::peers::PeerConnector;
 use crate::sealing::SealingKeyFile;
 use auth::{AuthenticatedCaller, RoleInterceptor, TokenConnections};
@@ -152,10 +160,12 @@ pub(crate) struct ServiceContext {
     /// Key that decrypts the cluster's secrets. Controllers that join receive it.
     pub(crate) sealing_key: SealingKeyFile,
     pub(crate) credentials: Credentials,
+    pub(crate) ca_file: PathBuf,
     pub(crate) certificates: MemberCertificates,
     pub(crate) access_log: AccessLog,
-    /// Identity provider for single sign-on, if one is configured.
-    pub(crate) oidc_login: Option<OidcLogin>,
+    pub(crate) identity_providers: IdentityProviders,
+    pub(crate) passwords: Arc<session::Passwords>,
+    pub(crate) problems: Arc<problem::Cache>,
     pub(crate) web: WebConfig,
     /// Where updates of this machine's system are stored.
     pub(crate) updates_dir: PathBuf,
@@ -164,6 +174,13 @@ pub(crate) struct ServiceContext {
     /// Why this member does not take part in the cluster; `None` while it does.
     pub(crate) health: HealthReceiver,
     pub(crate) shutdown: CancellationToken,
+}
+
+impl ServiceContext {
+    /// The last part of a token.
+    fn authority_pin(&self) -> anyhow::Result<[u8; 32]> {
+        Ok(berth_pki::pin_of(&berth_pki::read_certificates(&self.ca_file)?)?)
+    }
 }
 
 /// Maximum size of an operator's request: user data of 1 MiB, labels and annotations, and some reserve.
@@ -214,6 +231,9 @@ pub(crate) async fn serve(
         (MAX_OPERATOR_REQUEST_BYTES, limits::RateLimitLayer::with_access_log(context.access_log.clone()));
     let browse = browse::Service::new(context.clone());
     let _index = AbortOnDropHandle::new(tasks::spawn("search index", browse.clone().follow_state()));
+    let guests = Arc::new(access::Service(context.clone()));
+    let kube_api = berth_kube::Api::new(context.cluster_handle.clone(), journal, guests, shutdown.clone());
+    let manifests = manifest::Service::new(context.clone(), kube_api.clone());
     let routes = Routes::default()
         .add_service(guarded!(BrowseServiceServer, browse, OPERATOR_ROLES, limit))
         .add_service(guarded!(VmServiceServer, vm::Service::new(context.clone()), OPERATOR_ROLES, limit))
@@ -249,6 +269,9 @@ pub(crate) async fn serve(
             OPERATOR_ROLES,
             limit
         ))
+        .add_service(guarded!(ProblemServiceServer, Problems(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(SettingsServiceServer, settings::Service(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(ManifestServiceServer, manifests, OPERATOR_ROLES, limit))
         .add_service(guarded!(SecretServiceServer, secret::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(ProjectServiceServer, project::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(AccountServiceServer, account::Service(context.clone()), OPERATOR_ROLES, limit))
@@ -290,9 +313,9 @@ pub(crate) async fn serve(
             .service(routes),
     );
     let web = web::Web::new(context.clone(), grpc.clone(), by_token.clone(), rate_limits.clone());
-    let kube = kube::Server::new(context.clone(), journal, by_token.clone(), rate_limits, web);
-    let _page_expiry = AbortOnDropHandle::new(tasks::spawn("expiry of pages", kube.api().drop_expired_pages()));
-    let _probes = AbortOnDropHandle::new(tasks::spawn("probes", kube.api().run_probes()));
+    let kube = kube::Server::new(context.clone(), kube_api.clone(), by_token.clone(), rate_limits, web);
+    let _page_expiry = AbortOnDropHandle::new(tasks::spawn("expiry of pages", kube_api.clone().drop_expired_pages()));
+    let _probes = AbortOnDropHandle::new(tasks::spawn("probes", kube_api.run_probes()));
     Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(10)))
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))

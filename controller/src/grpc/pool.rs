@@ -97,8 +97,18 @@ fn missing_images(view: &Cluster, pool: &Pool) -> Vec<v1::MissingPoolImage> {
 }
 
 fn schedule_to_wire((name, schedule): (&Name, &BackupSchedule)) -> v1::BackupSchedule {
-    let BackupSchedule { vms, project, saves_state, every, at, retention, verify_every, max_running, bandwidth } =
-        schedule.clone();
+    let BackupSchedule {
+        vms,
+        project,
+        saves_state,
+        every,
+        at,
+        time_zone,
+        retention,
+        verify_every,
+        max_running,
+        bandwidth,
+    } = schedule.clone();
     v1::BackupSchedule {
         name: name.to_string(),
         selector: vms.map(|selector| selector.to_text()),
@@ -106,6 +116,7 @@ fn schedule_to_wire((name, schedule): (&Name, &BackupSchedule)) -> v1::BackupSch
         cluster_state: saves_state,
         every_ms: every.0,
         at_ms: at.0,
+        time_zone: time_zone.name,
         retention: Some(retention.into()),
         verify_every_ms: verify_every.unwrap_or_default().0,
         max_running,
@@ -121,6 +132,7 @@ fn schedule_request(wire: v1::BackupSchedule) -> ScheduleRequest {
         cluster_state,
         every_ms,
         at_ms,
+        time_zone,
         retention,
         verify_every_ms,
         max_running,
@@ -133,6 +145,7 @@ fn schedule_request(wire: v1::BackupSchedule) -> ScheduleRequest {
         saves_state: cluster_state,
         every: Millis(every_ms),
         at: Millis(at_ms),
+        time_zone,
         retention: retention.unwrap_or_default().into(),
         verify_every: Millis(verify_every_ms),
         max_running,

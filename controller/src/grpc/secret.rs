@@ -18,7 +18,7 @@ pub(super) struct Service(pub(super) ServiceContext);
 
 fn answer(answer: &Answer, target: &Target, request_id: String) -> Response<v1::SecretAnswer> {
     let secret = admit::find_secret(&answer.view, target).ok().map(|stored| secret_to_wire(stored));
-    Response::new(v1::SecretAnswer { secret, revision: answer.revision.0, request_id })
+    Response::new(v1::SecretAnswer { secret, revision: answer.revision.0, request_id, unchanged: false })
 }
 
 impl SecretService for Service {
@@ -58,8 +58,9 @@ impl SecretService for Service {
     ) -> Result<Response<v1::SecretAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("UpdateSecret", request)?;
         let target = caller::target(request.write.as_ref(), &request.project, &request.name);
-        let done = self.0.cluster_handle.update_secret(&caller, &target, &request.data).await.map_err(error::status)?;
-        Ok(answer(&done, &target, id))
+        let (done, unchanged) =
+            self.0.cluster_handle.update_secret(&caller, &target, &request.data).await.map_err(error::status)?;
+        Ok(answer(&done, &target, id).map(|answer| v1::SecretAnswer { unchanged, ..answer }))
     }
 
     async fn delete_secret(

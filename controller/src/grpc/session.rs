@@ -1,8 +1,19 @@
 //! API services for logging in to the web console, and for its sessions.
 
+mod passkeys;
+mod passwords;
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
 use berth_control::credentials::TokenHolder;
+use berth_control::logins::confirmation_of;
+use berth_control::single_sign_on::User;
 use berth_control::web_sessions::{self, LoginEvidence, OpenSession};
-use berth_model::credential::Sha256Hash;
+use berth_control::{Answer, Consistency};
+use berth_model::Name;
+use berth_model::access::Account;
+use berth_model::credential::{LoginProof, Sha256Hash};
 use berth_pki::Token;
 use berth_proto::convert::session_to_wire;
 use berth_proto::status::to_status;
@@ -10,11 +21,14 @@ use berth_proto::v1;
 use berth_proto::v1::login_service_server::LoginService;
 use berth_proto::v1::open_session_request::Proof;
 use berth_proto::v1::session_service_server::SessionService;
+use berth_state::logins::LoginChange;
 use tonic::{Code, Request, Response, Status};
 
+pub(crate) use self::passwords::Passwords;
 use super::auth::ConnectionInfo;
 use super::web::origins;
 use super::{ServiceContext, caller, error};
+use crate::oidc_login::OidcLogin;
 
 pub(super) struct Service(pub(super) ServiceContext);
 
@@ -29,6 +43,42 @@ fn invalid(message: &str, hint: Option<&str>) -> Status {
 
 fn hash_of_secret(secret: &str) -> Result<Sha256Hash, Status> {
     hash_of(secret).ok_or_else(|| invalid("secret must be 40 hexadecimal digits", None))
+}
+
+/// Allows a certificate, and a session with its confirmation, whose name it returns. Otherwise whoever finds a token could
+/// create new credentials, and would keep access for ever.
+pub(super) async fn authorise_credential<T: Sync>(
+    context: &ServiceContext,
+    request: &Request<T>,
+    confirmation: &str,
+) -> Result<Option<Name>, Status> {
+    let Some(holder) = request.extensions().get::<TokenHolder>() else { return Ok(None) };
+    if !holder.is_session {
+        return Err(error::certificate_required());
+    }
+    // It may have been ended a moment ago.
+    context.cluster_handle.view(Consistency::Linearizable).await.map_err(error::status)?;
+    if !hash_of(confirmation).is_some_and(|hash| context.cluster_handle.is_confirmed(&holder.name, &hash)) {
+        let message = "a session alone cannot create or remove a credential";
+        return Err(to_status(Code::PermissionDenied, "BE-4003", message, Some("log in again to confirm it")));
+    }
+    Ok(Some(holder.name.clone()))
+}
+
+pub(super) fn identity_provider(context: &ServiceContext) -> Result<Arc<OidcLogin>, Status> {
+    context.identity_providers.current().map_err(|reason| error::login_failed(&reason))?.ok_or_else(error::no_provider)
+}
+
+pub(super) async fn account_of(context: &ServiceContext, provider: &OidcLogin, user: &User) -> Result<String, Status> {
+    let account = context.cluster_handle.account_of_user(&provider.settings, user).await.map_err(error::status)?;
+    account.map(|name| name.to_string()).ok_or_else(|| {
+        tracing::warn!(name = user.name, "rejected a single sign-on: there is no account with this name");
+        error::no_account(&user.name)
+    })
+}
+
+fn logins_answer(done: &Answer, request_id: String, known_browser: String) -> Response<v1::LoginsAnswer> {
+    Response::new(v1::LoginsAnswer { revision: done.revision.0, request_id, known_browser })
 }
 
 /// Browser and system for people. Only these words are stored, never the client's text.
@@ -57,7 +107,13 @@ impl Service {
         if self.0.web.enabled { Ok(()) } else { Err(error::console_disabled()) }
     }
 
-    async fn check_proof(&self, secret: &str, proof: Proof) -> Result<LoginEvidence, Status> {
+    async fn check_proof(
+        &self,
+        secret: &str,
+        proof: Proof,
+        address: IpAddr,
+        confirms: bool,
+    ) -> Result<LoginEvidence, Status> {
         Ok(match proof {
             Proof::LinkCode(code) => LoginEvidence::Link(hash_of(code.trim()).ok_or_else(|| {
                 invalid("the link is incomplete", Some("copy all of it, exactly as 'berth web' has printed it"))
@@ -67,13 +123,16 @@ impl Service {
                 LoginEvidence::ApiToken { secret_hash: token.secret_hash(), name: token.name }
             }
             Proof::SingleSignOn(callback) => {
-                let provider = self.0.oidc_login.as_ref().ok_or_else(error::no_provider)?;
-                let name = provider.complete(secret, &callback).await.map_err(|reason| error::login_failed(&reason))?;
-                if !self.0.cluster_handle.applied_state().accounts.contains_key(name.as_str()) {
-                    tracing::warn!(name, "rejected a single sign-on: there is no account with this name");
-                    return Err(error::no_account(&name));
-                }
-                LoginEvidence::SingleSignOn(name)
+                let provider = identity_provider(&self.0)?;
+                let user = provider
+                    .complete(secret, &callback, confirms)
+                    .await
+                    .map_err(|reason| error::login_failed(&reason))?;
+                LoginEvidence::SingleSignOn(account_of(&self.0, &provider, &user).await?)
+            }
+            Proof::Password(proof) => self.0.passwords.check(&self.0.cluster_handle, proof, address).await?,
+            Proof::Passkey(answer) => {
+                passkeys::check(&self.0.cluster_handle, secret, &answer).map_err(error::status)?
             }
         })
     }
@@ -85,9 +144,16 @@ impl LoginService for Service {
         _: Request<v1::GetLoginOptionsRequest>,
     ) -> Result<Response<v1::GetLoginOptionsResponse>, Status> {
         self.check_enabled()?;
+        let view = self.0.cluster_handle.applied_state();
+        let issuer = view.authority.as_ref().and_then(|authority| authority.issuer.as_ref());
+        let pin = issuer.and_then(|issuer| berth_pki::pin_of(issuer.certificate.as_bytes()).ok());
+        let pin = pin.or_else(|| self.0.authority_pin().ok());
         Ok(Response::new(v1::GetLoginOptionsResponse {
             cluster: self.0.credentials.identity().cluster().to_owned(),
-            single_sign_on: self.0.oidc_login.is_some(),
+            single_sign_on: self.0.identity_providers.has_one(),
+            passwords: view.has_logins(),
+            authority: pin.as_ref().map(berth_pki::pin_to_text).unwrap_or_default(),
+            controllers: self.0.raft_handle.status().members.into_iter().map(|status| status.member.api_addr).collect(),
             origins: origins::of_cluster(&self.0),
         }))
     }
@@ -99,10 +165,20 @@ impl LoginService for Service {
         self.check_enabled()?;
         let v1::StartSingleSignOnRequest { secret, redirect_uri } = request.into_inner();
         hash_of_secret(&secret)?;
-        let provider = self.0.oidc_login.as_ref().ok_or_else(error::no_provider)?;
+        let provider = identity_provider(&self.0)?;
         // The provider accepts only the redirects that are registered there.
         let url = provider.login_url(&secret, &redirect_uri).await.map_err(|reason| error::login_failed(&reason))?;
         Ok(Response::new(v1::StartSingleSignOnResponse { url }))
+    }
+
+    async fn start_passkey_login(
+        &self,
+        request: Request<v1::StartPasskeyLoginRequest>,
+    ) -> Result<Response<v1::PasskeyChallenge>, Status> {
+        self.check_enabled()?;
+        let v1::StartPasskeyLoginRequest { secret, origin } = request.into_inner();
+        hash_of_secret(&secret)?;
+        passkeys::start_login(&self.0.cluster_handle, &secret, &origin).map(Response::new).map_err(error::status)
     }
 
     async fn open_session(
@@ -111,29 +187,92 @@ impl LoginService for Service {
     ) -> Result<Response<v1::OpenSessionResponse>, Status> {
         self.check_enabled()?;
         let connection = request.extensions().get::<ConnectionInfo>();
-        let address = connection.map(|info| info.client_address.ip().to_canonical().to_string()).unwrap_or_default();
+        let address =
+            connection.map_or_else(|| Ipv4Addr::UNSPECIFIED.into(), |info| info.client_address.ip().to_canonical());
         let user_agent = request.metadata().get("user-agent").and_then(|value| value.to_str().ok());
         let browser = describe_browser(user_agent.unwrap_or_default());
-        let v1::OpenSessionRequest { secret, proof } = request.into_inner();
+        let v1::OpenSessionRequest { secret, proof, confirmation } = request.into_inner();
+        let confirmation = match hash_of(&confirmation) {
+            _ if confirmation.is_empty() => None,
+            Some(hash) if confirmation != secret => Some(hash),
+            _ => return Err(invalid("confirmation must be 40 other hexadecimal digits than secret", None)),
+        };
         let (control, secret_hash) = (&self.0.cluster_handle, hash_of_secret(&secret)?);
         let proof = proof.ok_or_else(|| error::missing("proof"))?;
+        let mut known_browser = String::new();
         // A provider accepts its code only once, so a repeated request must not reach it.
         let session = match control.find_session(&secret_hash).await.map_err(error::status)? {
             Some(session) => session,
             None => {
-                let evidence = self.check_proof(&secret, proof).await?;
-                let open = OpenSession { secret_hash, evidence, address, browser };
+                let evidence = self.check_proof(&secret, proof, address, confirmation.is_some()).await?;
+                if let LoginEvidence::Verified(account, LoginProof::Password { .. }) = &evidence {
+                    known_browser = passwords::known_browser(control, account.as_str());
+                }
+                let open = OpenSession { secret_hash, evidence, address: address.to_string(), browser, confirmation };
                 control.open_session(&open).await.map_err(error::status)?
             }
         };
         // A browser verifies the controller by itself, so the token needs no hash of the CA.
         let token = Token::with_secret(session.meta.name.as_str(), &secret, [0; 32]);
         let token = token.map_err(|reason| error::invalid_token(&reason))?.reveal().to_string();
-        Ok(Response::new(v1::OpenSessionResponse { token, session: session_to_wire(&session, true) }))
+        let confirmed_until_ms = confirmation_of(&session).map_or(0, |(_, until)| until.as_millis());
+        let session = session_to_wire(&session, true);
+        Ok(Response::new(v1::OpenSessionResponse { token, session, confirmed_until_ms, known_browser }))
     }
 }
 
 impl SessionService for Service {
+    async fn set_password(
+        &self,
+        request: Request<v1::SetPasswordRequest>,
+    ) -> Result<Response<v1::LoginsAnswer>, Status> {
+        let session = authorise_credential(&self.0, &request, &request.get_ref().confirmation).await?;
+        let (caller, id, request) = caller::parse_write_request("SetPassword", request)?;
+        let (control, target) =
+            (&self.0.cluster_handle, caller::target(request.write.as_ref(), "", &caller.actor.name));
+        let hash = self.0.passwords.hash(request.password.clone()).await?;
+        let change = |account: &Account| passwords::change(control, account, &request, &hash);
+        let done = control.change_login(&caller, &target, session.as_ref(), change).await.map_err(error::status)?;
+        Ok(logins_answer(&done, id, passwords::known_browser(control, &target.name)))
+    }
+
+    async fn start_passkey(
+        &self,
+        request: Request<v1::StartPasskeyRequest>,
+    ) -> Result<Response<v1::PasskeyChallenge>, Status> {
+        let (control, target) = (&self.0.cluster_handle, caller::target(None, "", &caller::actor(&request)?.name));
+        let view = control.view(Consistency::Linearizable).await.map_err(error::status)?;
+        let account = berth_control::admit::find_account(&view, &target).map_err(error::status)?;
+        passkeys::start_creation(control, account, &request.get_ref().origin).map(Response::new).map_err(error::status)
+    }
+
+    async fn add_passkey(&self, request: Request<v1::AddPasskeyRequest>) -> Result<Response<v1::LoginsAnswer>, Status> {
+        let session = authorise_credential(&self.0, &request, &request.get_ref().confirmation).await?;
+        let (caller, id, request) = caller::parse_write_request("AddPasskey", request)?;
+        let (control, target) =
+            (&self.0.cluster_handle, caller::target(request.write.as_ref(), "", &caller.actor.name));
+        let answer = request.answer.as_ref().ok_or_else(|| error::missing("answer"))?;
+        let change = |account: &Account| passkeys::change(control, account, request.name.trim(), answer);
+        let done = control.change_login(&caller, &target, session.as_ref(), change).await.map_err(error::status)?;
+        Ok(logins_answer(&done, id, String::new()))
+    }
+
+    async fn remove_login(
+        &self,
+        request: Request<v1::RemoveLoginRequest>,
+    ) -> Result<Response<v1::LoginsAnswer>, Status> {
+        let session = authorise_credential(&self.0, &request, &request.get_ref().confirmation).await?;
+        let (caller, id, v1::RemoveLoginRequest { write, account, passkey, .. }) =
+            caller::parse_write_request("RemoveLogin", request)?;
+        let target = caller::target(write.as_ref(), "", if account.is_empty() { &caller.actor.name } else { &account });
+        let change = |_: &Account| match passkey.as_str() {
+            "" => Ok(LoginChange::RemovePassword),
+            name => passkeys::parse_name(name).map(LoginChange::RemovePasskey),
+        };
+        let done = self.0.cluster_handle.change_login(&caller, &target, session.as_ref(), change).await;
+        Ok(logins_answer(&done.map_err(error::status)?, id, String::new()))
+    }
+
     async fn create_login_link(
         &self,
         request: Request<v1::CreateLoginLinkRequest>,

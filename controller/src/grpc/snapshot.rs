@@ -2,7 +2,7 @@
 
 use berth_control::Caller;
 use berth_control::admit::{self, CreateSnapshot, RestoreOptions, Target};
-use berth_control::backups::{VmBackups, backup_warning, vm_warning};
+use berth_control::backups::{VmBackups, backup_warning, next_backup_at, vm_warning};
 use berth_model::access::Right;
 use berth_model::storage::{JobAction, Snapshot, SnapshotConsistency, SnapshotDisk};
 use berth_model::vm::Vm;
@@ -37,6 +37,8 @@ pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
         Some(SnapshotConsistency::Frozen) => ("frozen", ""),
         Some(SnapshotConsistency::Crash { reason }) => ("crash", reason.as_str()),
     };
+    let present_vm =
+        snapshot.vm.as_ref().and_then(|vm| view.vms.get(&vm.uid)).filter(|vm| vm.meta.project == snapshot.meta.project);
     v1::Snapshot {
         meta: Some((&snapshot.meta).into()),
         vm: snapshot.vm.as_ref().map(|vm| vm.name.to_string()).unwrap_or_default(),
@@ -47,11 +49,12 @@ pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
         consistency_reason: reason.into(),
         schedule: snapshot.facts.schedule.as_ref().map(|(name, _)| name.to_string()).unwrap_or_default(),
         verified_at_ms: snapshot.facts.verified_at.map(Timestamp::as_millis),
+        present_vm: Some(present_vm.map(|vm| vm.meta.name.to_string()).unwrap_or_default()),
     }
 }
 
-fn vm_backups_to_wire(vm: &Vm, backups: VmBackups<'_>) -> v1::VmBackups {
-    let VmBackups { good, damaged, latest, verified_at, schedules, waits_for } = backups;
+fn vm_backups_to_wire(view: &Cluster, vm: &Vm, now: Timestamp) -> v1::VmBackups {
+    let VmBackups { good, damaged, latest, verified_at, schedules, waits_for } = VmBackups::of(view, vm, now);
     let names = |only_overdue: bool| {
         let listed = schedules.iter().filter(|(_, _, is_overdue)| *is_overdue || !only_overdue);
         listed.map(|(pool, name, _)| format!("{pool}/{name}")).collect()
@@ -67,6 +70,7 @@ fn vm_backups_to_wire(vm: &Vm, backups: VmBackups<'_>) -> v1::VmBackups {
         schedules: names(false),
         overdue: names(true),
         waits_for: waits_for.unwrap_or_default(),
+        next_at_ms: next_backup_at(view, vm, now).map_or(0, Timestamp::as_millis),
     }
 }
 
@@ -137,6 +141,9 @@ impl SnapshotService for Service {
         let after = vm_wire::parse_page_token(&request.page_token)?;
         let snapshots = view
             .snapshots_by_name(project.as_ref(), after.as_ref())
+            .filter(|snapshot| {
+                request.vm.is_empty() || snapshot.vm.as_ref().is_some_and(|vm| vm.name.as_str() == request.vm)
+            })
             .filter(|snapshot| projects.contains(&snapshot.meta.project));
         let (snapshots, next_page_token) = page::take(
             snapshots,
@@ -196,14 +203,11 @@ impl SnapshotService for Service {
         let after = vm_wire::parse_page_token(&request.page_token)?;
         let vms = view
             .vms_by_name(project.as_ref(), after.as_ref())
+            .filter(|vm| request.vm.is_empty() || vm.meta.name.as_str() == request.vm)
             .filter(|vm| with_vms.contains(&vm.meta.project) && with_backups.contains(&vm.meta.project));
         let now = crate::environment::now();
-        let (vms, next_page_token) = page::take(
-            vms,
-            request.page_size,
-            |vm| page::token_of(&vm.meta),
-            |vm| vm_backups_to_wire(vm, VmBackups::of(view, vm, now)),
-        );
+        let (vms, next_page_token) =
+            page::take(vms, request.page_size, |vm| page::token_of(&vm.meta), |vm| vm_backups_to_wire(view, vm, now));
         Ok(Response::new(v1::ListVmBackupsResponse { vms, next_page_token, revision: view.revision.0 }))
     }
 

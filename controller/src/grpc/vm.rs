@@ -166,6 +166,13 @@ impl VmService for Service {
         Ok(answer(&done, id))
     }
 
+    async fn set_notes(&self, request: Request<v1::SetNotesRequest>) -> Result<Response<v1::VmAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("SetNotes", request)?;
+        let target = caller::target(request.write.as_ref(), &request.project, &request.name);
+        let done = self.0.cluster_handle.set_notes(&caller, &target, &request.notes).await.map_err(error::status)?;
+        Ok(answer(&done, id))
+    }
+
     async fn update_labels(&self, request: Request<v1::UpdateLabelsRequest>) -> Result<Response<v1::VmAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("UpdateLabels", request)?;
         let v1::UpdateLabelsRequest { write, project, name, set, remove } = request;

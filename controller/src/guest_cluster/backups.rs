@@ -6,7 +6,7 @@ use berth_control::guest_cluster::BackupOrder;
 use berth_model::guest_cluster::EtcdBackup;
 use berth_model::session::UserData;
 use berth_model::storage::EtcdAction;
-use berth_model::{Bytes, Name, Timestamp, Uid, VmUid};
+use berth_model::{Bytes, Name, TimeZone, Timestamp, Uid, VmUid};
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -191,7 +191,8 @@ async fn prune(call: &Call<'_>, order: &BackupOrder, by_retention: bool) -> Resu
     // One from a clock that was ahead takes no place of a rule.
     backups.retain(|backup| backup.saved_at <= order.saved_at);
     let times: Vec<_> = backups.iter().map(|backup| backup.saved_at).collect();
-    let by_rule = times.iter().zip(retention.keeps(&times)).filter(|(_, is_kept)| *is_kept || !by_retention);
+    let by_rule =
+        times.iter().zip(retention.keeps(&times, &TimeZone::UTC)).filter(|(_, is_kept)| *is_kept || !by_retention);
     let before_upgrade = backups.iter().find(|backup| backup.is_before_upgrade).map(|backup| backup.saved_at);
     let kept = by_rule.map(|(time, _)| *time).chain(before_upgrade).collect();
     // It may have begun during this backup, and needs the one that it has chosen.

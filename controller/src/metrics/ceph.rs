@@ -3,7 +3,8 @@
 use std::fmt;
 
 use berth_control::Control;
-use berth_model::ceph::{Ceph, CephMember, HealthLevel};
+use berth_control::ceph::daemons_down;
+use berth_model::ceph::{Ceph, HealthLevel};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -39,11 +40,4 @@ fn health_number(ceph: &Ceph) -> u64 {
         HealthLevel::Error => 2,
         HealthLevel::Unknown => 3,
     }
-}
-
-fn daemons_down(ceph: &Ceph, member: &CephMember) -> u64 {
-    let osds = ceph.disks_of(member.host).filter_map(|disk| disk.osd);
-    let disks = osds.filter(|osd| !ceph.health.osds_up.contains(osd)).count() as u64;
-    let lacks_monitor = member.is_monitor && !ceph.health.quorum.iter().any(|name| name == member.name.as_str());
-    disks + u64::from(lacks_monitor)
 }

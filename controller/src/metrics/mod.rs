@@ -13,6 +13,7 @@ mod failover;
 mod guest_clusters;
 mod identities;
 mod mobility;
+mod problems;
 mod serve;
 mod updates;
 mod web;
@@ -24,6 +25,7 @@ use berth_telemetry::Metrics;
 pub(crate) use api::{ApiMetrics, RequestMetricsLayer};
 pub(crate) use cluster::register_applied_commands;
 pub(crate) use identities::register_identities;
+pub(crate) use problems::register_problems;
 pub(crate) use serve::serve;
 pub(crate) use web::register_web;
 

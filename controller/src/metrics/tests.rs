@@ -167,6 +167,7 @@ async fn metric_names_match_list() {
     );
     register(&metrics, &log, &control, &credentials);
     register_web(&metrics, &control, None);
+    register_problems(&metrics, Arc::default);
     super::register_identities(&metrics, &control, crate::expiry::MemberCertificates::new(credentials, None));
     let (api, took) = (metrics.register(ApiMetrics::new), Duration::from_millis(1));
     api.record_request("VmService/GetVm", tonic::Code::Ok, took);

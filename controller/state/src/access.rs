@@ -18,6 +18,7 @@ use berth_model::{Actor, ActorRole, HostUid, Moment, Name, VmUid, VolumeUid};
 use crate::cluster::Cluster;
 use crate::command::{Body, Command};
 use crate::kinds::ObjectVersions;
+use crate::logins::LoginChange;
 use crate::outcome::{Change, Rejection};
 
 impl Cluster {
@@ -149,6 +150,15 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         | Body::ReportHost { .. }
         | Body::NoteHoldings { .. } => return None,
         Body::Ceph(command) => command.required_rights()?,
+        Body::Settings(command) => command.required_rights()?,
+        Body::Login(command) => match command.change {
+            LoginChange::FollowProvider(_) => return None,
+            _ if command.account.as_str() == actor.name => Vec::new(),
+            LoginChange::SetPassword { .. } | LoginChange::AddPasskey(_) => return None,
+            LoginChange::RemovePassword | LoginChange::RemovePasskey(_) => {
+                rights_to_revoke(cluster, command.account.as_str())
+            }
+        },
         Body::Drain(command) => command.required_rights()?,
         Body::Failover(command) => command.required_rights()?,
         Body::GuestCluster(command) => command.required_rights()?,
@@ -168,6 +178,7 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         | Body::ResizeVm { vm, .. }
         | Body::RenameVm { vm, .. }
         | Body::SetLabels { vm, .. }
+        | Body::SetNotes { vm, .. }
         | Body::SetVmMobility { vm, .. }
         | Body::AttachDisk { vm, .. }
         | Body::DetachDisk { vm, .. }
@@ -198,13 +209,16 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         Body::DeleteNetwork { network, .. } => {
             in_project(Right::NetworkDelete, cluster.networks.get(network).map(|network| &network.meta.project))
         }
-        // Another password ends the sessions of all hosts.
-        Body::UpdateSecret { project, name, .. } if cluster.peer_with_password(project, name).is_some() => {
-            [in_project(Right::SecretUpdate, Some(project)), everywhere(Right::HostUpdate)].concat()
+        // Another password ends the BGP sessions of all hosts, or messages and logins.
+        Body::UpdateSecret { project, name, .. } => {
+            let mut rights = in_project(Right::SecretUpdate, Some(project));
+            rights.extend(cluster.peer_with_password(project, name).map(|_| (Right::HostUpdate, None)));
+            rights.extend(cluster.setting_with_secret(project, name).map(|_| (Right::ClusterUpdate, None)));
+            rights
         }
-        Body::CreateSecret { project, .. }
-        | Body::UpdateSecret { project, .. }
-        | Body::DeleteSecret { project, .. } => in_project(Right::SecretUpdate, Some(project)),
+        Body::CreateSecret { project, .. } | Body::DeleteSecret { project, .. } => {
+            in_project(Right::SecretUpdate, Some(project))
+        }
         Body::CreateImage { .. } => everywhere(Right::ImageUpdate),
         Body::DeleteImage { name } => vec![cluster.right_to_change_named_image(actor, Right::VolumeDelete, name)],
         Body::CreateInstanceType { .. }
@@ -244,12 +258,7 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         Body::EndCertificates { subject } => match subject.role {
             ActorRole::Controller => everywhere(Right::ClusterUpdate),
             ActorRole::Host => everywhere(Right::HostRemove),
-            // Callers can revoke only identities that have no more rights than they have.
-            ActorRole::Operator => {
-                let grants =
-                    cluster.accounts.get(subject.name.as_str()).into_iter().flat_map(|account| &account.grants);
-                [(Right::AccountUpdate, None)].into_iter().chain(granted_rights(cluster, grants)).collect()
-            }
+            ActorRole::Operator => rights_to_revoke(cluster, &subject.name),
         },
         Body::CreateToken { purpose, .. } => rights_to_impersonate(cluster, actor, purpose),
         Body::DeleteToken { name, .. } => {
@@ -262,6 +271,12 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
             [(Right::AccountUpdate, None)].into_iter().chain(all).collect()
         }
     })
+}
+
+/// Callers can revoke only identities that have no more rights than they have.
+fn rights_to_revoke(cluster: &Cluster, account: &str) -> Vec<(Right, Option<Name>)> {
+    let grants = cluster.accounts.get(account).into_iter().flat_map(|account| &account.grants);
+    [(Right::AccountUpdate, None)].into_iter().chain(granted_rights(cluster, grants)).collect()
 }
 
 /// Rights needed to let an identity join, or to withdraw that; none for one's own account.

@@ -92,6 +92,8 @@ pub struct Cluster {
     pub guest_clusters: OrdMap<(Name, Name), Arc<GuestCluster>>,
     pub updates: crate::updates::Updates,
     pub ceph: Option<Arc<Ceph>>,
+    pub settings: Option<Arc<berth_model::settings::Settings>>,
+    pub notifications: Option<Arc<berth_model::problem::Notifications>>,
     pub volumes: OrdMap<VolumeUid, Arc<Volume>>,
     pub storage: Storage,
     pub kube: KubeObjects,

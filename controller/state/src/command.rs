@@ -503,6 +503,13 @@ pub enum Body {
         /// False if the leader has seen the clocks jump in the last day.
         is_steady: bool,
     },
+    Login(Box<crate::logins::LoginCommand>),
+    Settings(Box<crate::settings::SettingsCommand>),
+    SetNotes {
+        vm: VmUid,
+        notes: String,
+        expect: Precondition,
+    },
     /// An operator raises the cluster version. All members support the new one.
     RaiseClusterVersion {
         /// A version that is not higher than the current one changes nothing.
@@ -633,6 +640,9 @@ impl Body {
             Self::CheckTime { .. } => "CheckTime",
             Self::RaiseClusterVersion { .. } => "RaiseClusterVersion",
             Self::Ceph(command) => command.name(),
+            Self::Login(command) => command.change.name(),
+            Self::Settings(command) => command.name(),
+            Self::SetNotes { .. } => "SetNotes",
             Self::Drain(command) => command.name(),
             Self::Storage(command) => command.name(),
             Self::Kube(command) => command.name(),

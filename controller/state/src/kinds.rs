@@ -12,8 +12,10 @@ use berth_model::instancetype::{InstanceType, Preference};
 use berth_model::kube::KubeObject;
 use berth_model::mobility::{ClusterMobility, DisruptionBudget, Drain, Migration, MigrationPolicy};
 use berth_model::network::{Network, NetworkObject, NetworkObjectKind};
+use berth_model::problem::Notifications;
 use berth_model::project::{Project, Usage};
 use berth_model::secret::Secret;
+use berth_model::settings::Settings;
 use berth_model::storage::{Job, Pool, Snapshot, StorageClass};
 use berth_model::update::{Rollout, RolloutMachine, UpdateSettings};
 use berth_model::vm::Vm;
@@ -111,6 +113,8 @@ generate::object_kinds! {
         all: cluster.accounts.values(),
         find: cluster.accounts.get(name),
         insert: cluster.accounts.insert(object.meta.name.clone(), object),
+        sealed: object.logins.password.as_ref().map(|password| &password.secrets),
+        redact: object.logins.password.iter_mut().for_each(|password| redact(&mut password.secrets)),
     }
     Role = Role {
         name: "role", in_project: false, digest: 16, record: 0x0210, layout: layout::access::Role,
@@ -264,6 +268,24 @@ generate::object_kinds! {
         all: cluster.ceph.iter(),
         find: cluster.ceph.as_ref().filter(|ceph| ceph.meta.name == *name),
         insert: cluster.ceph.replace(object),
+    }
+    Settings = Settings {
+        name: "settings", in_project: false, digest: 52, record: 0x0234, layout: layout::settings::Settings,
+        all: cluster.settings.iter(),
+        find: None,
+        insert: cluster.settings.replace(object),
+        sealed: None,
+        // The address of a webhook can be a secret.
+        redact: object.receivers.values_mut().for_each(|receiver| receiver.url.clear()),
+    }
+    Notifications = Notifications {
+        name: "notifications", in_project: false, digest: 53, record: 0x0235, layout: layout::settings::Notifications,
+        all: cluster.notifications.iter(),
+        find: None,
+        insert: cluster.notifications.replace(object),
+        sealed: None,
+        // The history would have all of them again for each message.
+        redact: (object.open, object.events) = Default::default(),
     }
 }
 

@@ -27,6 +27,7 @@ pub mod ipam;
 mod kinds;
 pub mod kube;
 pub mod ledger;
+pub mod logins;
 pub mod mobility;
 pub mod network_objects;
 pub mod outcome;
@@ -35,6 +36,7 @@ mod projects;
 pub mod record;
 pub mod requests;
 pub mod restore;
+pub mod settings;
 pub mod storage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

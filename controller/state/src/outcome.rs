@@ -251,6 +251,8 @@ pub enum Rejection {
     UpdateRefused { reason: String },
     #[error("{reason}")]
     CephRefused { reason: String },
+    #[error("{reason}")]
+    SettingRefused { reason: String },
 }
 
 fn scope_text(project: Option<&Name>) -> String {

@@ -96,6 +96,9 @@ fn growing_project(cluster: &Cluster, body: &Body) -> Option<Name> {
         | Body::Join { .. }
         | Body::OpenSession { .. }
         | Body::Ceph(_)
+        | Body::Login(_)
+        | Body::Settings(_)
+        | Body::SetNotes { .. }
         | Body::Drain(_)
         | Body::NoteAccesses { .. }
         | Body::CheckTime { .. }

@@ -23,7 +23,7 @@ pub struct SavedState {
 impl Repository {
     /// After the last part, earlier states of the series are removed unless its retention keeps them.
     pub fn save_state(&self, part: &StatePart) -> Result<(), BackupError> {
-        let StatePart { series, saved_at, index, data, retention } = part;
+        let StatePart { series, saved_at, index, data, retention, time_zone } = part;
         if series.is_empty() || !series.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
             return Err(BackupError::Invalid("the series of the state has an invalid name".to_owned()));
         }
@@ -34,7 +34,7 @@ impl Repository {
         let mut times: Vec<_> = complete_states(&*store, &prefix)?.iter().rev().map(|state| state.saved_at).collect();
         // A state from a clock that was ahead takes no place of a rule.
         times.retain(|time| time <= saved_at);
-        let kept = times.iter().zip(retention.keeps(&times)).filter(|(_, is_kept)| *is_kept);
+        let kept = times.iter().zip(retention.keeps(&times, time_zone)).filter(|(_, is_kept)| *is_kept);
         let kept: BTreeSet<Timestamp> = kept.map(|(time, _)| *time).collect();
         let mut garbage = Vec::new();
         store.list(&prefix, &mut |key| {

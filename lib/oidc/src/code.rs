@@ -58,7 +58,7 @@ impl BrowserLogin<'_> {
     }
 }
 
-fn challenge(verifier: &str) -> String {
+pub(crate) fn challenge(verifier: &str) -> String {
     URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, verifier.as_bytes()))
 }
 
@@ -77,17 +77,18 @@ impl Provider {
     pub async fn redeem_code(
         &self,
         login: &BrowserLogin<'_>,
+        client_secret: &str,
         code: &str,
     ) -> Result<Result<Zeroizing<String>, LoginError>, ProviderError> {
-        let (endpoint, verifier) = (self.fetch_metadata().await?.token_endpoint, login.derive("verifier"));
+        let (metadata, verifier) = (self.fetch_metadata().await?, login.derive("verifier"));
+        let client = metadata.credentials(login.client_id, client_secret, true);
         let fields = [
             ("grant_type", "authorization_code"),
-            ("client_id", login.client_id),
             ("redirect_uri", login.redirect_uri),
             ("code", code),
             ("code_verifier", verifier.as_str()),
         ];
-        let (status, body) = endpoint::post(&self.http_client, &endpoint, &fields).await?;
+        let (status, body) = endpoint::post(&self.http_client, &metadata.token_endpoint, &client, &fields).await?;
         Ok(read_token_response(status, &body))
     }
 }

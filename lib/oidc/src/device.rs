@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use berth_http::Client;
 use http::{StatusCode, Uri};
 use serde::Deserialize;
@@ -12,7 +14,7 @@ use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use crate::ProviderError;
-use crate::endpoint::post;
+use crate::endpoint::{ClientCredentials, post};
 
 /// Interval between two polls if the provider specifies none, and the increase each time that it asks for slower
 /// polling.
@@ -39,7 +41,9 @@ pub enum LoginError {
 pub struct DeviceLogin {
     http_client: Client,
     token_endpoint: String,
-    client_id: String,
+    client: ClientCredentials,
+    /// For PKCE, if the provider demands it.
+    verifier: Option<String>,
     device_code: Zeroizing<String>,
     /// Web address where the user logs in.
     pub login_url: String,
@@ -54,7 +58,9 @@ pub struct DeviceLogin {
 struct DeviceAuthorization {
     device_code: String,
     user_code: String,
-    verification_uri: String,
+    verification_uri: Option<String>,
+    /// The name that Google uses. Some providers send both.
+    verification_url: Option<String>,
     /// Contains the code, so that the user need not type it.
     verification_uri_complete: Option<String>,
     expires_in: u64,
@@ -66,20 +72,32 @@ impl DeviceLogin {
         http_client: Client,
         authorization_endpoint: &str,
         token_endpoint: String,
-        client_id: &str,
+        client: ClientCredentials,
         scopes: &[String],
     ) -> Result<Self, ProviderError> {
         let unexpected =
             |reason: String| ProviderError::UnexpectedAnswer { address: authorization_endpoint.to_owned(), reason };
-        let (status, body) =
-            post(&http_client, authorization_endpoint, &[("client_id", client_id), ("scope", &scopes.join(" "))])
-                .await?;
+        let (scopes, mut verifier) = (scopes.join(" "), None);
+        let (mut status, mut body) = post(&http_client, authorization_endpoint, &client, &[("scope", &scopes)]).await?;
+        // RFC 8628 has no PKCE, so only a provider that refuses to begin without it gets it.
+        if status == StatusCode::BAD_REQUEST
+            && let Ok(random) = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new())
+        {
+            let challenge = crate::code::challenge(verifier.insert(URL_SAFE_NO_PAD.encode(random.expose())));
+            let fields =
+                [("scope", scopes.as_str()), ("code_challenge", &challenge), ("code_challenge_method", "S256")];
+            (status, body) = post(&http_client, authorization_endpoint, &client, &fields).await?;
+        }
         if status != StatusCode::OK {
             return Err(unexpected(error_text(status, &body)));
         }
         let started: DeviceAuthorization =
             serde_json::from_slice(&body).map_err(|error| unexpected(error.to_string()))?;
-        let address = started.verification_uri_complete.unwrap_or(started.verification_uri);
+        let address = started
+            .verification_uri_complete
+            .or(started.verification_uri)
+            .or(started.verification_url)
+            .unwrap_or_default();
         // Both are shown on a terminal, which would interpret control characters.
         if address.parse::<Uri>().is_err() || started.user_code.contains(char::is_control) {
             return Err(unexpected("its login address or its code is invalid".to_owned()));
@@ -87,7 +105,8 @@ impl DeviceLogin {
         Ok(Self {
             http_client,
             token_endpoint,
-            client_id: client_id.to_owned(),
+            client,
+            verifier,
             device_code: Zeroizing::new(started.device_code),
             login_url: address,
             user_code: started.user_code,
@@ -98,15 +117,15 @@ impl DeviceLogin {
 
     /// Polls the provider until the user has logged in, and returns the ID token.
     pub async fn wait_for_id_token(mut self) -> Result<Zeroizing<String>, LoginError> {
-        let fields = [
+        let mut fields = vec![
             ("grant_type", "urn:ietf:params:oauth:grant-type:device_code"),
-            ("client_id", self.client_id.as_str()),
             ("device_code", self.device_code.as_str()),
         ];
+        fields.extend(self.verifier.as_deref().map(|verifier| ("code_verifier", verifier)));
         while Instant::now() + self.poll_interval < self.expires_at {
             tokio::time::sleep(self.poll_interval).await;
             // If the provider is unreachable for a moment, it is polled again, less often.
-            let Ok((status, body)) = post(&self.http_client, &self.token_endpoint, &fields).await else {
+            let Ok((status, body)) = post(&self.http_client, &self.token_endpoint, &self.client, &fields).await else {
                 self.poll_interval *= 2;
                 continue;
             };
@@ -211,5 +230,30 @@ mod tests {
         );
         assert!(matches!(poll_result(403, "no"), Err(LoginError::Rejected(_))));
         assert!(matches!(poll_result(200, "{}"), Err(LoginError::Rejected(reason)) if reason.contains("openid")));
+    }
+
+    /// Keycloak may demand PKCE. Google needs a secret, and has its own name for the address.
+    #[tokio::test]
+    async fn provider_gets_what_it_demands() {
+        use berth_http::testing::{Server, respond};
+        let server = Server::start(|request, stream| match String::from_utf8_lossy(&request.body) {
+            form if form.contains("code_verifier") => respond(stream, 200, &[], br#"{"id_token": "t"}"#),
+            form if form.contains("code_challenge_method=S256") => {
+                let started = br#"{"device_code": "d", "user_code": "u", "verification_url": "https://a/b", "expires_in": 900, "interval": 0}"#;
+                respond(stream, 200, &[], started);
+            }
+            _ => respond(stream, 400, &[], br#"{"error": "invalid_request"}"#),
+        });
+        let client = ClientCredentials { id: "berth".into(), secret: "s".to_owned().into(), uses_header: false };
+        let login =
+            DeviceLogin::start(Client::through(None, ""), &server.url, server.url.clone(), client, &[]).await.unwrap();
+        assert_eq!(login.login_url, "https://a/b");
+        assert_eq!(*login.wait_for_id_token().await.unwrap(), "t");
+        let requests = server.requests();
+        let field = |number: usize, name| {
+            form_urlencoded::parse(&requests[number].body).find(|(key, _)| key == name).unwrap().1
+        };
+        assert_eq!(crate::code::challenge(&field(2, "code_verifier")), field(1, "code_challenge"));
+        assert_eq!(field(2, "client_secret"), "s");
     }
 }

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use berth_http::Client;
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use url::{Host, Url};
+use zeroize::Zeroizing;
 
 use crate::ProviderError;
 
@@ -44,14 +47,37 @@ pub(crate) async fn get(client: &Client, address: &str) -> Result<Vec<u8>, Provi
     }
 }
 
+/// How the cluster or the command line names itself to the provider.
+#[derive(Debug)]
+pub(crate) struct ClientCredentials {
+    pub(crate) id: String,
+    /// Empty for a public client.
+    pub(crate) secret: Zeroizing<String>,
+    /// Whether the secret is sent as a header, and not in the form.
+    pub(crate) uses_header: bool,
+}
+
 /// Sends the fields of a form. An error status is an answer.
 pub(crate) async fn post(
     client: &Client,
     address: &str,
+    ClientCredentials { id, secret, uses_header }: &ClientCredentials,
     fields: &[(&str, &str)],
 ) -> Result<(StatusCode, Vec<u8>), ProviderError> {
+    let mut fields = [fields, &[("client_id", id)]].concat();
+    let mut headers =
+        HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"))]);
+    match (secret.is_empty(), uses_header) {
+        (true, _) => {}
+        (false, false) => fields.push(("client_secret", secret)),
+        (false, true) => {
+            let parts = [id.as_bytes(), secret.as_bytes()]
+                .map(|part| form_urlencoded::byte_serialize(part).collect::<String>());
+            let header = format!("Basic {}", BASE64_STANDARD.encode(parts.join(":")));
+            headers.insert(AUTHORIZATION, header.parse().expect("Base64 is printable"));
+        }
+    }
     let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
-    let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"))]);
     send(client, Method::POST, address, headers, form.into()).await
 }
 
@@ -91,10 +117,15 @@ mod tests {
     #[tokio::test]
     async fn form_is_sent_and_an_error_status_is_an_answer() {
         let server = Server::start(|_, stream| respond(stream, 400, &[], b"{}"));
-        let answer = post(&client(), &server.url, &[("scope", "a b")]).await.unwrap();
+        let credentials = ClientCredentials { id: "a".into(), secret: "b:".to_owned().into(), uses_header: true };
+        let answer = post(&client(), &server.url, &credentials, &[("scope", "a b")]).await.unwrap();
         assert_eq!(answer, (StatusCode::BAD_REQUEST, b"{}".to_vec()));
         let request = &server.requests()[0];
-        assert_eq!((request.header("accept"), &request.body[..]), (Some("application/json"), &b"scope=a+b"[..]));
+        assert_eq!(
+            (request.header("accept"), &request.body[..]),
+            (Some("application/json"), &b"scope=a+b&client_id=a"[..])
+        );
+        assert_eq!(request.header("authorization"), Some("Basic YTpiJTNB"));
     }
 
     #[tokio::test]

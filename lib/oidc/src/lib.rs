@@ -64,6 +64,17 @@ struct ProviderMetadata {
     jwks_uri: String,
     authorization_endpoint: Option<String>,
     device_authorization_endpoint: Option<String>,
+    #[serde(default)]
+    token_endpoint_auth_methods_supported: Vec<String>,
+}
+
+impl ProviderMetadata {
+    /// The header is the default, but not all providers look at it for the command line.
+    fn credentials(&self, id: &str, secret: &str, prefers_header: bool) -> endpoint::ClientCredentials {
+        let supports = |method| self.token_endpoint_auth_methods_supported.iter().any(|own| own == method);
+        let uses_header = !supports("client_secret_post") || prefers_header && supports("client_secret_basic");
+        endpoint::ClientCredentials { id: id.into(), secret: secret.to_owned().into(), uses_header }
+    }
 }
 
 impl Provider {
@@ -89,14 +100,20 @@ impl Provider {
 
     /// Starts a login. The result contains the web address for the user, and returns the ID token when the login is
     /// complete.
-    pub async fn start_login(&self, client_id: &str, scopes: &[String]) -> Result<DeviceLogin, ProviderError> {
-        let ProviderMetadata { issuer, token_endpoint, device_authorization_endpoint, .. } =
-            self.fetch_metadata().await?;
+    pub async fn start_login(
+        &self,
+        client_id: &str,
+        client_secret: &str,
+        scopes: &[String],
+    ) -> Result<DeviceLogin, ProviderError> {
+        let metadata = self.fetch_metadata().await?;
+        let client = metadata.credentials(client_id, client_secret, false);
+        let ProviderMetadata { issuer, token_endpoint, device_authorization_endpoint, .. } = metadata;
         let endpoint = device_authorization_endpoint.ok_or_else(|| ProviderError::UnexpectedAnswer {
             address: issuer,
             reason: "it does not support login from a command line (device authorization grant)".to_owned(),
         })?;
-        DeviceLogin::start(self.http_client.clone(), &endpoint, token_endpoint, client_id, scopes).await
+        DeviceLogin::start(self.http_client.clone(), &endpoint, token_endpoint, client, scopes).await
     }
 
     /// The keys that currently sign the provider's ID tokens.

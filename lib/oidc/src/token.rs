@@ -67,6 +67,22 @@ impl IdToken {
     pub fn claim(&self, name: &str) -> Option<&str> {
         self.0.get(name)?.as_str()
     }
+
+    /// The strings in this claim. Some providers send a single one without a list.
+    pub fn list(&self, name: &str) -> Vec<String> {
+        let listed = self.0.get(name).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
+        listed.chain(self.claim(name)).map(String::from).collect()
+    }
+
+    /// Whether the provider says that the user has last shown a credential more than some minutes ago.
+    pub fn is_from_earlier_login(&self) -> bool {
+        let [issued, shown] = ["iat", "auth_time"].map(|name| self.0.get(name).and_then(Value::as_f64));
+        issued.zip(shown).is_some_and(|(issued, shown)| issued - shown > MAX_TOKEN_AGE.as_secs_f64())
+    }
+
+    pub fn is_true(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|value| *value == true || *value == "true")
+    }
 }
 
 #[derive(Deserialize)]

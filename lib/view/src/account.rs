@@ -19,12 +19,46 @@ pub struct AccountView {
     kind: &'static str,
     pub metadata: MetaView,
     pub roles: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub logins: Option<LoginsView>,
+}
+
+/// How an account logs in to the web console.
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct LoginsView {
+    pub password: bool,
+    /// Number of unused ones.
+    pub recovery_codes: u32,
+    pub passkeys: Vec<PasskeyView>,
+    pub single_sign_on: bool,
+}
+
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct PasskeyView {
+    pub name: String,
+    pub origin: String,
+    #[serde(serialize_with = "super::serialize_time")]
+    pub created_at: Timestamp,
+}
+
+impl From<v1::Logins> for LoginsView {
+    fn from(v1::Logins { password, recovery_codes, passkeys, single_sign_on }: v1::Logins) -> Self {
+        let passkey = |v1::Passkey { name, origin, created_at_ms }| PasskeyView {
+            name,
+            origin,
+            created_at: Timestamp::from_millis(created_at_ms),
+        };
+        Self { password, recovery_codes, passkeys: passkeys.into_iter().map(passkey).collect(), single_sign_on }
+    }
 }
 
 impl From<v1::Account> for AccountView {
     fn from(wire: v1::Account) -> Self {
-        let v1::Account { meta, grants } = wire;
-        Self { api_version: API_VERSION, kind: "Account", metadata: meta.into(), roles: format_grants(grants) }
+        let v1::Account { meta, grants, logins } = wire;
+        let (roles, logins) = (format_grants(grants), logins.map(Into::into));
+        Self { api_version: API_VERSION, kind: "Account", metadata: meta.into(), roles, logins }
     }
 }
 

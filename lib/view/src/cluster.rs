@@ -109,7 +109,7 @@ impl ClusterView {
             members: members.into_iter().map(Into::into).collect(),
             warnings: warnings
                 .into_iter()
-                .map(|v1::Warning { kind, member, message }| WarningView { kind, member, message })
+                .map(|v1::Warning { kind, member, message, subject: _ }| WarningView { kind, member, message })
                 .collect(),
         }
     }

@@ -38,6 +38,9 @@ pub struct SnapshotStatusView {
     #[serde(serialize_with = "serialize_optional_time", skip_serializing_if = "Option::is_none")]
     pub verified_at: Option<Timestamp>,
     pub disks: Vec<SnapshotDiskView>,
+    /// The present name of its VM, if that is another one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub renamed_to: Option<String>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -83,16 +86,27 @@ impl From<v1::SnapshotDisk> for SnapshotDiskView {
 
 impl From<v1::Snapshot> for SnapshotView {
     fn from(wire: v1::Snapshot) -> Self {
-        let v1::Snapshot { meta, vm, disks, ready, backup, consistency, consistency_reason, schedule, verified_at_ms } =
-            wire;
+        let v1::Snapshot {
+            meta,
+            vm,
+            disks,
+            ready,
+            backup,
+            consistency,
+            consistency_reason,
+            schedule,
+            verified_at_ms,
+            present_vm,
+        } = wire;
         let verified_at = verified_at_ms.map(Timestamp::from_millis);
         let disks = disks.into_iter().map(Into::into).collect();
+        let renamed_to = present_vm.filter(|name| !name.is_empty() && *name != vm);
         Self {
             api_version: API_VERSION,
             kind: "Snapshot",
             metadata: meta.into(),
             spec: SnapshotSpecView { vm, backup, schedule },
-            status: SnapshotStatusView { ready, consistency, consistency_reason, verified_at, disks },
+            status: SnapshotStatusView { ready, consistency, consistency_reason, verified_at, disks, renamed_to },
         }
     }
 }
@@ -111,6 +125,9 @@ pub struct VmBackupsView {
     pub backed_up_at: Option<Timestamp>,
     #[serde(serialize_with = "serialize_optional_time", skip_serializing_if = "Option::is_none")]
     pub verified_at: Option<Timestamp>,
+    /// When the next of its schedules is due.
+    #[serde(serialize_with = "serialize_optional_time", skip_serializing_if = "Option::is_none")]
+    pub next_at: Option<Timestamp>,
     pub schedules: Vec<String>,
     pub overdue: Vec<String>,
     /// What keeps its schedules from starting a backup now.
@@ -131,8 +148,10 @@ impl From<v1::VmBackups> for VmBackupsView {
             schedules,
             overdue,
             waits_for,
+            next_at_ms,
         } = wire;
         let [backed_up_at, verified_at] = [backed_up_at_ms, verified_at_ms].map(|at| at.map(Timestamp::from_millis));
-        Self { project, vm, good, damaged, latest, backed_up_at, verified_at, schedules, overdue, waits_for }
+        let next_at = (next_at_ms > 0).then_some(Timestamp::from_millis(next_at_ms));
+        Self { project, vm, good, damaged, latest, backed_up_at, verified_at, next_at, schedules, overdue, waits_for }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{BackupSchedule, PoolRef, Retention, SecretRef};
 use crate::session::UserData;
-use crate::{Bytes, Name, Timestamp, Uid};
+use crate::{Bytes, Name, TimeZone, Timestamp, Uid};
 
 /// What a cluster may do with the location of a pool.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -173,6 +173,8 @@ pub struct StatePart {
     pub data: UserData,
     /// Only in the last part: which states of the series stay.
     pub retention: Option<Retention>,
+    /// Of the days of the retention.
+    pub time_zone: TimeZone,
 }
 
 /// Each action fills only its own fields.

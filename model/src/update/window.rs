@@ -1,9 +1,10 @@
-//! The weekly times at which updates may disturb machines, in UTC.
+//! The weekly times at which updates may disturb machines.
 
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
-use crate::{Millis, Timestamp};
+use crate::{TimeZone, Timestamp};
 
 const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 const EVERY_DAY: u32 = 0b111_1111;
@@ -11,8 +12,8 @@ const MINUTES_PER_DAY: u32 = 24 * 60;
 /// 1970 began on a Thursday.
 const DAYS_SINCE_MONDAY: u64 = 3;
 
-/// Written as `Sat,Sun 22:00-04:00`, `Mon-Fri 01:00-05:00`, `02:00-04:00` or `Sun`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// Written as `Sat,Sun 22:00-04:00`, `Mon-Fri 01:00-05:00`, `02:00-04:00` or `Sun`, which a time zone may follow.
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MaintenanceWindow {
     /// The days on which it opens; the lowest bit is Monday.
     pub days: u32,
@@ -20,35 +21,41 @@ pub struct MaintenanceWindow {
     pub opens: u32,
     /// Minute of the day; of the next one if it is before `opens`.
     pub closes: u32,
+    pub time_zone: TimeZone,
 }
 
 impl MaintenanceWindow {
-    pub fn is_open(self, now: Timestamp) -> bool {
-        let (minutes, per_day) = (now.as_millis() / 60_000, u64::from(MINUTES_PER_DAY));
-        let (today, minute) = (minutes / per_day + DAYS_SINCE_MONDAY, minutes % per_day);
-        let opens_on = |day: u64| self.days & (1 << (day % 7)) != 0;
-        let (has_opened, has_closed) = (minute >= self.opens.into(), minute >= self.closes.into());
-        if self.opens < self.closes {
-            opens_on(today) && has_opened && !has_closed
-        } else {
-            opens_on(today) && has_opened || opens_on(today - 1) && !has_closed
-        }
+    pub fn is_open(&self, now: Timestamp) -> bool {
+        self.openings_around(now).any(|opening| opening.contains(&now))
     }
 
     /// None while it is open.
-    pub fn next_opening(self, now: Timestamp) -> Option<Timestamp> {
-        if self.is_open(now) {
-            return None;
-        }
-        let day = u64::from(MINUTES_PER_DAY) * 60_000;
-        let midnight = Timestamp::from_millis(now.as_millis() / day * day);
-        let mut starts = (0..=7).map(|days| midnight.plus(Millis(days * day + u64::from(self.opens) * 60_000)));
-        starts.find(|start| *start > now && self.is_open(*start))
+    pub fn next_opening(&self, now: Timestamp) -> Option<Timestamp> {
+        self.openings_around(now)
+            .find(|opening| now < opening.end)
+            .map(|opening| opening.start)
+            .filter(|start| now < *start)
     }
 
     /// Why nothing may begin now; none while it is open.
-    pub fn objection(self, now: Timestamp) -> Option<String> {
+    pub fn objection(&self, now: Timestamp) -> Option<String> {
         self.next_opening(now).map(|opening| format!("the maintenance window {self} is closed until {opening}"))
+    }
+
+    /// From yesterday until more than a week ahead.
+    fn openings_around(&self, now: Timestamp) -> impl Iterator<Item = Range<Timestamp>> {
+        let per_day = u64::from(MINUTES_PER_DAY);
+        let today = self.time_zone.local_time(now).as_millis() / 60_000 / per_day + DAYS_SINCE_MONDAY;
+        let closes = if self.opens < self.closes { self.closes } else { self.closes + MINUTES_PER_DAY };
+        (today - 1..=today + 8).filter(move |day| self.days & (1 << (day % 7)) != 0).map(move |day| {
+            let [from, until] = [self.opens, closes].map(|minute| {
+                let since_1970 = (day * per_day + u64::from(minute)).saturating_sub(DAYS_SINCE_MONDAY * per_day);
+                Timestamp::from_millis(since_1970 * 60_000)
+            });
+            let (start, end) = (self.time_zone.reaches(from), self.time_zone.reaches(until));
+            // If the clocks skip all of it, it follows that change.
+            if start < end { start..end } else { start..start.plus(until.since(from)) }
+        })
     }
 }
 
@@ -56,22 +63,29 @@ impl FromStr for MaintenanceWindow {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        parse(&text.to_lowercase().replace('–', "-")).ok_or(
-            "a window has days, two different times in UTC, or both: 'Sun', '02:00-04:00', 'Sat,Sun 22:00-04:00'",
+        let text = text.trim().to_lowercase().replace('–', "-");
+        let (rest, last_word) = text.rsplit_once(char::is_whitespace).unwrap_or_default();
+        let window = match last_word.parse::<TimeZone>() {
+            Ok(time_zone) => parse(rest, time_zone),
+            Err(problem) if last_word.contains('/') => return Err(problem),
+            Err(_) => parse(text.trim_end_matches("utc"), TimeZone::UTC),
+        };
+        window.ok_or(
+            "a window has days, two different times, or both, then its time zone unless that is UTC: 'Sun', \
+             '02:00-04:00', 'Sat,Sun 22:00-04:00 Europe/Berlin'",
         )
     }
 }
 
-fn parse(text: &str) -> Option<MaintenanceWindow> {
-    let text = text.trim().trim_end_matches("utc");
+fn parse(text: &str, time_zone: TimeZone) -> Option<MaintenanceWindow> {
     let Some(first_digit) = text.find(|letter: char| letter.is_ascii_digit()) else {
-        return Some(MaintenanceWindow { days: parse_days(text)?, opens: 0, closes: MINUTES_PER_DAY });
+        return Some(MaintenanceWindow { days: parse_days(text)?, opens: 0, closes: MINUTES_PER_DAY, time_zone });
     };
     let (named_days, times) = text.split_at(first_digit);
     let (opens, closes) = times.split_once('-')?;
     let (opens, closes) = (parse_minute(opens)?, parse_minute(closes)?);
     let days = if named_days.trim().is_empty() { EVERY_DAY } else { parse_days(named_days)? };
-    (opens != closes && opens < MINUTES_PER_DAY).then_some(MaintenanceWindow { days, opens, closes })
+    (opens != closes && opens < MINUTES_PER_DAY).then_some(MaintenanceWindow { days, opens, closes, time_zone })
 }
 
 fn parse_days(text: &str) -> Option<u32> {
@@ -100,18 +114,20 @@ fn parse_minute(text: &str) -> Option<u32> {
 
 impl fmt::Display for MaintenanceWindow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { days, opens, closes } = *self;
+        let Self { days, opens, closes, ref time_zone } = *self;
         if days != EVERY_DAY {
             let names: Vec<_> = (0..7).filter(|day| days & (1 << day) != 0).map(|day| &DAYS[day][..3]).collect();
             write!(f, "{} ", names.join(","))?;
         }
-        write!(f, "{:02}:{:02}-{:02}:{:02} UTC", opens / 60, opens % 60, closes / 60, closes % 60)
+        write!(f, "{:02}:{:02}-{:02}:{:02} {time_zone}", opens / 60, opens % 60, closes / 60, closes % 60)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Millis;
+    use crate::time_zone::in_2026;
 
     #[test]
     fn windows_are_read_as_people_write_them() {
@@ -121,11 +137,15 @@ mod tests {
             ("Sat-Mon 22:00-04:00", "Mon,Sat,Sun 22:00-04:00 UTC"),
             ("Sun", "Sun 00:00-24:00 UTC"),
             ("Daily 1:00-2:00", "01:00-02:00 UTC"),
+            ("sat 22:00-04:00 europe/BERLIN", "Sat 22:00-04:00 Europe/Berlin"),
+            ("Sun Etc/GMT-3", "Sun 00:00-24:00 Etc/GMT-3"),
             ("daily", "00:00-24:00 UTC"),
         ] {
             assert_eq!(text.parse::<MaintenanceWindow>().unwrap().to_string(), shown);
         }
-        for text in ["", "Sat night", "S 1:00-2:00", "1:00-1:00", "1:00-25:00", "1:5-2:00", "1:00-2:00 CET"] {
+        for text in
+            ["", "Sat night", "S 1:00-2:00", "1:00-1:00", "1:00-25:00", "1:5-2:00", "1:00-2:00 CEST", "Sun Europe/Bonn"]
+        {
             text.parse::<MaintenanceWindow>().unwrap_err();
         }
     }
@@ -151,6 +171,22 @@ mod tests {
         ] {
             let window: MaintenanceWindow = text.parse().unwrap();
             assert_eq!(window.next_opening(hour(now)), opening.map(hour), "{text} at {now}");
+        }
+    }
+
+    #[test]
+    fn window_opens_once_when_the_clocks_change() {
+        for (times, start, minutes) in [
+            ("Sat 22:00-04:00", "03-28T21:00", 300),
+            ("Sat 22:00-04:00", "10-24T20:00", 420),
+            ("Sun 02:10-02:40", "03-29T01:00", 30),
+            ("Sun 02:10-02:40", "10-25T00:10", 30),
+        ] {
+            let window: MaintenanceWindow = format!("{times} Europe/Berlin").parse().unwrap();
+            let eve = in_2026(start).minus(Millis::seconds(86_400));
+            assert_eq!(window.next_opening(eve), Some(in_2026(start)), "{window}");
+            let open = (0..2880).filter(|minute| window.is_open(eve.plus(Millis::seconds(minute * 60))));
+            assert_eq!(open.count(), minutes, "{window} from {start}");
         }
     }
 }

@@ -14,8 +14,20 @@ pub fn grant_to_wire(grant: &Grant) -> v1::Grant {
 
 /// An account with its roles.
 pub fn account_to_wire(account: &Account) -> v1::Account {
-    let Account { meta, grants } = account;
-    v1::Account { meta: Some(meta.into()), grants: grants.iter().map(grant_to_wire).collect() }
+    let Account { meta, grants, logins } = account;
+    let passkeys = logins.passkeys.iter().map(|passkey| v1::Passkey {
+        name: passkey.name.clone(),
+        origin: passkey.origin.clone(),
+        created_at_ms: passkey.created_at.as_millis(),
+    });
+    let recovery_codes = logins.password.as_ref().map_or(0, |password| password.recovery_codes.len());
+    let logins = (logins.count() > 0).then(|| v1::Logins {
+        password: logins.password.is_some(),
+        recovery_codes: u32::try_from(recovery_codes).unwrap_or(u32::MAX),
+        passkeys: passkeys.collect(),
+        single_sign_on: logins.provider.is_some(),
+    });
+    v1::Account { meta: Some(meta.into()), grants: grants.iter().map(grant_to_wire).collect(), logins }
 }
 
 fn right_names(rights: &BTreeSet<Right>) -> Vec<String> {

@@ -5,7 +5,7 @@ use berth_model::storage::{
     BackupAccess, BackupAction, BackupAnswer, BackupCall, BackupDescription, BackupId, EtcdAction, FoundBackup,
     PoolAccess, Retention, StatePart,
 };
-use berth_model::{Bytes, Timestamp, Uid};
+use berth_model::{Bytes, TimeZone, Timestamp, Uid};
 
 use super::host_storage::{parse_optional, to_text};
 use super::{ConvertError, convert_each, convert_optional, convert_required, each_to_wire, parse_field};
@@ -95,13 +95,14 @@ impl From<&BackupCall> for v1::HostBackupCall {
             }
             BackupAction::Describe(description) => Action::Describe(description.into()),
             BackupAction::Etcd(cluster, action) => Action::Etcd(etcd_call_to_wire(*cluster, action)),
-            BackupAction::SaveState(StatePart { series, saved_at, index, data, retention }) => {
+            BackupAction::SaveState(StatePart { series, saved_at, index, data, retention, time_zone }) => {
                 Action::SaveState(v1::HostStatePart {
                     series: series.clone(),
                     saved_at_ms: saved_at.as_millis(),
                     index: *index,
                     data: data.0.clone(),
                     retention: retention.map(Into::into),
+                    time_zone: time_zone.name.clone(),
                 })
             }
         };
@@ -121,13 +122,14 @@ impl TryFrom<v1::HostBackupCall> for BackupCall {
             }
             Action::Describe(description) => BackupAction::Describe(description.try_into()?),
             Action::Etcd(call) => etcd_call_from_wire(call)?,
-            Action::SaveState(v1::HostStatePart { series, saved_at_ms, index, data, retention }) => {
+            Action::SaveState(v1::HostStatePart { series, saved_at_ms, index, data, retention, time_zone }) => {
                 BackupAction::SaveState(StatePart {
                     series,
                     saved_at: Timestamp::from_millis(saved_at_ms),
                     index,
                     data: UserData(data),
                     retention: retention.map(Into::into),
+                    time_zone: TimeZone { name: time_zone },
                 })
             }
         };

@@ -58,13 +58,18 @@ pub fn token_to_wire(token: &Token) -> v1::Token {
 
 /// The token as a session of the web console; `None` if it is something else.
 pub fn session_to_wire(token: &Token, current: bool) -> Option<v1::WebSession> {
-    let TokenPurpose::Session(WebSession { account, method, api_token, address, browser }) = &token.purpose else {
+    let TokenPurpose::Session(WebSession { account, method, api_token, address, browser, confirmation: _ }) =
+        &token.purpose
+    else {
         return None;
     };
     let method = match method {
         LoginMethod::Link => v1::LoginMethod::Link,
         LoginMethod::SingleSignOn => v1::LoginMethod::SingleSignOn,
         LoginMethod::ApiToken => v1::LoginMethod::Token,
+        LoginMethod::Password => v1::LoginMethod::Password,
+        LoginMethod::Passkey => v1::LoginMethod::Passkey,
+        LoginMethod::Invitation => v1::LoginMethod::Invitation,
     };
     Some(v1::WebSession {
         meta: Some((&token.meta).into()),

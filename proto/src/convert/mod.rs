@@ -45,6 +45,7 @@ mod project;
 mod report;
 mod rules;
 mod secret;
+mod settings;
 mod spec;
 mod stamp;
 mod to_controller;

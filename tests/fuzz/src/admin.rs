@@ -299,7 +299,8 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
         "DeleteRole" => on_shared!(DeleteRoleRequest, delete_role),
         "CreateToken" => {
             let (caller, request) = change(method, request)?;
-            let v1::CreateTokenRequest { write: _, name, hash, lasting_seconds, purpose, hosts } = request;
+            let v1::CreateTokenRequest { write: _, name, hash, lasting_seconds, purpose, hosts, confirmation: _ } =
+                request;
             let purpose = match purpose {
                 Some(Purpose::Account(account)) => PurposeRequest::Account(account),
                 Some(Purpose::Join(_)) if hosts > 1 => PurposeRequest::JoinHosts(hosts),
@@ -323,7 +324,7 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
             let v1::CreateSecretRequest { write: _, project, name, labels, data } = request;
             control.create_secret(&caller, &admit::CreateSecret { project, name, labels, data }).await?
         }
-        "UpdateSecret" => on!(UpdateSecretRequest, update_secret, data),
+        "UpdateSecret" => on!(UpdateSecretRequest, update_secret, data).0,
         "DeleteSecret" => on!(DeleteSecretRequest, delete_secret),
         "ListVms" => {
             let request = v1::ListVmsRequest::decode(request)?;

@@ -323,7 +323,9 @@ const EXPECTED_FAILOVER_EVENTS: [&str; 17] = [
     "power-off ignored",
 ];
 
-const EXPECTED_SITE_EVENTS: [&str; 7] = [
+const EXPECTED_SITE_EVENTS: [&str; 9] = [
+    "message received",
+    "message repeated",
     "connections handed over",
     "dry run tried",
     "forecast of failover tried",
@@ -475,6 +477,7 @@ pub(crate) const fn rejection_name(rejection: &Rejection) -> &'static str {
         Rejection::MigrationSwitched { .. } => "MigrationSwitched",
         Rejection::FailoverRefused { .. } => "FailoverRefused",
         Rejection::CephRefused { .. } => "CephRefused",
+        Rejection::SettingRefused { .. } => "SettingRefused",
         Rejection::GuestClusterRefused { .. } => "GuestClusterRefused",
         Rejection::UpdateRefused { .. } => "UpdateRefused",
     }

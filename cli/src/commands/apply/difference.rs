@@ -15,13 +15,24 @@ pub(in crate::commands) struct Difference {
     pub(in crate::commands) to: Value,
 }
 
+impl Difference {
+    /// A line for the value before, and one for the value after.
+    pub(super) fn lines(&self) -> String {
+        let sides = [('-', &self.from), ('+', &self.to)].into_iter().filter(|(_, value)| !value.is_null());
+        sides.map(|(sign, value)| single_line(format!("{sign} {}: {}", self.field, text(value))) + "\n").collect()
+    }
+}
+
+fn text(value: &Value) -> String {
+    match value {
+        Value::Null => "none".to_owned(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
+}
+
 impl std::fmt::Display for Difference {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let text = |value: &Value| match value {
-            Value::Null => "none".to_owned(),
-            Value::String(text) => text.clone(),
-            other => other.to_string(),
-        };
         f.write_str(&single_line(format!("{}: {} -> {}", self.field, text(&self.from), text(&self.to))))
     }
 }
@@ -50,6 +61,13 @@ pub(super) fn spec_differences(desired: &Value, current: &Value) -> Vec<Differen
         to: desired[key].clone(),
     };
     fields.into_iter().map(difference).filter(|change| change.from != change.to).collect()
+}
+
+/// For a spec whose fields are each replaced as a whole, if they are set.
+pub(super) fn set_fields<Spec: Serialize>(desired: &Spec, current: &Spec) -> Vec<Difference> {
+    let mut changes = spec_differences(&serde_json::json!(desired), &serde_json::json!(current));
+    changes.retain(|change| !change.to.is_null());
+    changes
 }
 
 /// Outputs omit empty values.

@@ -26,12 +26,28 @@ macro_rules! change {
 }
 pub(super) use change;
 
+/// The same for a request that controllers cannot try. It returns no answer.
+macro_rules! unchecked_change {
+    ($session:expr, $options:expr, $kind:expr, $service:path, $method:ident, $request:expr) => {
+        match &mut $options.dry_run {
+            Some(plan) => {
+                plan.is_incomplete = true;
+                Ok(())
+            }
+            None => $crate::commands::request::send!($session, $kind, $service, $method, $request).map(drop),
+        }
+    };
+}
+pub(super) use unchecked_change;
+
 /// What the real command would do for one object.
 #[derive(Debug, Default)]
 pub(in crate::commands) struct Plan {
     pub(in crate::commands) steps: Vec<Step>,
     /// With `--restart`: whether the VM could be restarted if its change needs that.
     pub(super) restart: Option<Result<(), Failure>>,
+    /// Whether the real command would send more than the steps.
+    pub(in crate::commands) is_incomplete: bool,
 }
 
 impl Plan {
@@ -53,6 +69,11 @@ pub(super) async fn check(
     results: &mut [AppliedObject],
     plans: &[Plan],
 ) -> Result<(), Failure> {
+    for (applied, _) in results.iter().zip(plans).filter(|(_, plan)| plan.is_incomplete) {
+        session
+            .printer
+            .print_note(&format!("not checked for {}: whether the cluster accepts the change", applied.title()));
+    }
     let is_new = |applied: &&AppliedObject| applied.outcome == Outcome::Created && applied.kind != "VirtualMachine";
     let new: Vec<NewObject> =
         results.iter().filter(is_new).map(|applied| (applied.kind, applied.name.clone())).collect();
@@ -135,7 +156,8 @@ async fn check_new_vms(
         let request = v1::PlanVmsRequest { vms };
         let planned = send!(session, &RequestKind::Read, capacity::service_client, plan_vms, request)?.vms;
         for (position, v1::VmPlan { explanation, error, warnings }) in positions.into_iter().zip(planned) {
-            answers[position] = v1::DryRunResult { error, explanation, warnings, unchecked: Vec::new() };
+            answers[position] =
+                v1::DryRunResult { error, explanation, warnings, unchecked: Vec::new(), unchanged: false };
         }
     }
     Ok(answers)
@@ -149,7 +171,10 @@ fn evaluate(
     answer: v1::DryRunResult,
     new: &[NewObject],
 ) -> Result<(), Failure> {
-    let v1::DryRunResult { error, explanation, warnings, mut unchecked } = answer;
+    let v1::DryRunResult { error, explanation, warnings, mut unchecked, unchanged } = answer;
+    if unchanged {
+        applied.outcome = Outcome::Unchanged;
+    }
     for warning in warnings {
         session.printer.print_warning(&warning);
     }

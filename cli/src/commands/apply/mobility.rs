@@ -86,12 +86,12 @@ pub(super) async fn apply_budget(
     Ok(change)
 }
 
-fn invalid(kind: &str, metadata: &Metadata, reason: &str) -> Failure {
+pub(super) fn invalid(kind: &str, metadata: &Metadata, reason: &str) -> Failure {
     Failure::failed(format!("{kind} {}: {reason}", metadata.name)).code("BE-1007")
 }
 
 /// The name of an object that can have no other metadata.
-fn plain_name(kind: &str, metadata: &Metadata) -> Result<String, Failure> {
+pub(super) fn plain_name(kind: &str, metadata: &Metadata) -> Result<String, Failure> {
     if !metadata.labels.is_empty() || !metadata.annotations.is_empty() {
         return Err(invalid(kind, metadata, "it cannot have labels or annotations"));
     }

@@ -5,14 +5,18 @@
 mod difference;
 pub(super) mod dry_run;
 mod guest_cluster;
+mod host;
 mod mobility;
 mod network_objects;
 mod objects;
+mod prune;
+mod settings;
 mod storage;
 mod vm;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::time::Duration;
 
 use berth_proto::v1;
@@ -21,13 +25,16 @@ use serde::Serialize;
 
 use self::difference::Difference;
 use self::dry_run::Plan;
+use super::delete::{self, DeletedObject};
+use super::request::send;
 use super::vm::create::creation_goal;
-use super::{Session, network_object};
+use super::{Session, account, network_object};
 use crate::args::{Apply, Output};
+use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::field_names;
-use crate::manifest::{self, Manifests, Object};
+use crate::manifest::{self, Kind, Manifests, Object};
 use crate::wait::{self, Target};
 
 /// What was done with one object.
@@ -44,6 +51,7 @@ enum Outcome {
     Created,
     Updated,
     Unchanged,
+    Deleted,
     Failed,
 }
 
@@ -67,13 +75,30 @@ struct AppliedObject {
 impl AppliedObject {
     fn new(object: &Object, project: &str) -> Self {
         Self {
-            kind: object.kind(),
+            kind: object.kind().name(),
             project: if object.is_in_project() { project.to_owned() } else { String::new() },
             name: object.metadata().name.to_string(),
             outcome: Outcome::Unchanged,
             changes: Vec::new(),
             host: None,
             error: None,
+        }
+    }
+
+    fn pruned(DeletedObject { kind, project, name, error, .. }: DeletedObject) -> Self {
+        let outcome = if error.is_some() { Outcome::Failed } else { Outcome::Deleted };
+        Self { kind: kind.name(), project, name, outcome, changes: Vec::new(), host: None, error }
+    }
+
+    fn diff(&self) -> String {
+        match self.outcome {
+            Outcome::Unchanged => String::new(),
+            Outcome::Updated => format!(
+                "would update {}\n{}",
+                self.title(),
+                self.changes.iter().map(Difference::lines).collect::<String>()
+            ),
+            Outcome::Created | Outcome::Deleted | Outcome::Failed => self.line(true),
         }
     }
 
@@ -87,6 +112,8 @@ impl AppliedObject {
             (Outcome::Created, true) => "would create",
             (Outcome::Updated, false) => "updated",
             (Outcome::Updated, true) => "would update",
+            (Outcome::Deleted, false) => "deleted",
+            (Outcome::Deleted, true) => "would delete",
             (Outcome::Unchanged, _) => "unchanged",
             (Outcome::Failed, _) => "failed",
         };
@@ -117,26 +144,31 @@ pub(super) struct Options {
 /// Reads the manifests. Fails before anything is sent if one of them is wrong.
 pub(super) fn read_manifests(files: &[PathBuf], project: &str) -> Result<Manifests, Failure> {
     let mut manifests = manifest::read_all(files)?;
+    // An export names its secrets, and another file may have their data.
+    let title_of = |object: &Object| AppliedObject::new(object, project_of(object, project)).title();
+    let lacks_data = |object: &Object| matches!(object, Object::Secret(secret) if secret.data.is_none() && secret.binary_data.is_none());
+    let complete: BTreeSet<_> = manifests.objects.iter().filter(|object| !lacks_data(object)).map(title_of).collect();
+    manifests.objects.retain(|object| !lacks_data(object) || !complete.contains(&title_of(object)));
     let mut known = BTreeSet::new();
     for object in &manifests.objects {
-        let title = AppliedObject::new(object, project_of(object, project)).title();
+        let title = title_of(object);
         if !known.insert(title.clone()) {
             return Err(Failure::failed(format!("the manifests contain {title} twice"))
                 .code("BE-1007")
                 .hint("remove one of the two"));
         }
     }
-    manifests.objects.sort_by_key(Object::rank);
+    manifests.objects.sort_by_key(Object::kind);
     Ok(manifests)
 }
 
-pub(super) const fn network_object_kind(object: &Object) -> Option<v1::NetworkObjectKind> {
-    match object {
-        Object::AddressPool(_) => Some(v1::NetworkObjectKind::AddressPool),
-        Object::BgpPeer(_) => Some(v1::NetworkObjectKind::BgpPeer),
-        Object::NetworkPolicy(_) => Some(v1::NetworkObjectKind::Policy),
-        Object::LoadBalancer(_) => Some(v1::NetworkObjectKind::LoadBalancer),
-        Object::ExternalAddress(_) => Some(v1::NetworkObjectKind::ExternalAddress),
+pub(super) const fn network_object_kind(kind: Kind) -> Option<v1::NetworkObjectKind> {
+    match kind {
+        Kind::AddressPool => Some(v1::NetworkObjectKind::AddressPool),
+        Kind::BgpPeer => Some(v1::NetworkObjectKind::BgpPeer),
+        Kind::NetworkPolicy => Some(v1::NetworkObjectKind::Policy),
+        Kind::LoadBalancer => Some(v1::NetworkObjectKind::LoadBalancer),
+        Kind::ExternalAddress => Some(v1::NetworkObjectKind::ExternalAddress),
         _ => None,
     }
 }
@@ -145,8 +177,39 @@ pub(super) fn project_of<'a>(object: &'a Object, project: &'a str) -> &'a str {
     object.metadata().project.as_ref().map_or(project, |own| own.as_str())
 }
 
-pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Object>) -> Result<ExitStatus, Failure> {
-    let Apply { files: _, dry_run, restart, wait, wait_timeout } = apply;
+async fn caller(session: &mut Session<'_>) -> Result<v1::WhoAmIResponse, Failure> {
+    send!(session, &RequestKind::Read, account::service_client, who_am_i, v1::WhoAmIRequest::default())
+}
+
+fn account_of(caller: &v1::WhoAmIResponse) -> &str {
+    caller.actor.rsplit('/').next().unwrap_or_default()
+}
+
+/// The first account of a cluster must be the caller's.
+async fn put_first_account_first(session: &mut Session<'_>, objects: &mut [Object]) -> Result<(), Failure> {
+    if objects.iter().filter(|object| object.kind() == Kind::Account).count() > 1 {
+        let caller = caller(session).await?;
+        if !caller.accounts_decide {
+            objects.sort_by_key(|object| {
+                (
+                    object.kind(),
+                    object.kind() == Kind::Account && object.metadata().name.as_str() != account_of(&caller),
+                )
+            });
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn run(
+    mut session: Session<'_>,
+    apply: Apply,
+    mut objects: Vec<Object>,
+) -> Result<ExitStatus, Failure> {
+    let mut surplus = Box::pin(prune::choose(&mut session, &apply, &objects)).await?;
+    put_first_account_first(&mut session, &mut objects).await?;
+    let Apply { files: _, dry_run, diff, prune: _, all_projects: _, yes: _, restart, wait, wait_timeout } = apply;
+    let dry_run = dry_run || diff;
     let default_project = session.global.project.clone();
     let (mut results, mut plans, mut created) = (Vec::new(), Vec::new(), Vec::new());
     let (mut worst, mut programmed) = (ExitStatus::Ok, Vec::new());
@@ -155,7 +218,7 @@ pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Obj
     for object in objects {
         let project = project_of(&object, &default_project).to_owned();
         let mut applied = AppliedObject::new(&object, &project);
-        let network_kind = network_object_kind(&object);
+        let network_kind = network_object_kind(object.kind());
         session.global.project = project;
         options.dry_run = dry_run.then(Plan::default);
         let applying = async {
@@ -207,10 +270,16 @@ pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Obj
             worst = ExitStatus::Failed;
         }
     }
-    if dry_run || session.global.output != Output::Table {
-        session.print(&results, |_| results.iter().map(|applied| applied.line(dry_run)).collect())?;
+    if worst != ExitStatus::Ok && !surplus.is_empty() {
+        session.printer.print_warning("nothing is pruned, because not all manifests can be applied");
+        surplus.clear();
     }
-    print_summary(&mut session, dry_run, &results);
+    if dry_run {
+        results.extend(surplus.drain(..).rev().map(AppliedObject::pruned));
+    }
+    if surplus.is_empty() {
+        print_results(&mut session, dry_run, diff, &results)?;
+    }
     if wait && !dry_run {
         // An older state would show an earlier spec as ready.
         session.require_fresh_reads();
@@ -228,6 +297,17 @@ pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Obj
             let cluster = super::kube::get(&mut session, &applied.name).await?;
             Box::pin(super::kube::until_ready(&mut session, cluster, Some(wait_timeout))).await?;
         }
+    }
+    // After the wait, so that the old objects stay unless the new ones work.
+    if !surplus.is_empty() {
+        let deleting = Box::pin(delete::delete_all(&mut session, surplus, wait_timeout));
+        let (deleted, status) = tokio::select! {
+            result = deleting => result?,
+            _ = tokio::signal::ctrl_c() => return Ok(ExitStatus::Interrupted),
+        };
+        results.extend(deleted.into_iter().map(AppliedObject::pruned));
+        print_results(&mut session, dry_run, diff, &results)?;
+        return Ok(status);
     }
     Ok(worst)
 }
@@ -255,55 +335,78 @@ impl FailedPolicies {
     }
 }
 
-/// Also used by `berth edit`.
-pub(super) async fn apply_object(
-    session: &mut Session<'_>,
-    options: &mut Options,
+/// Also used by `berth edit`. As an async function, it would keep room for all kinds on the stack, which overflows in tests.
+pub(super) fn apply_object<'a>(
+    session: &'a mut Session<'_>,
+    options: &'a mut Options,
     object: Object,
-) -> Result<Change, Failure> {
+) -> Pin<Box<dyn Future<Output = Result<Change, Failure>> + 'a>> {
     match object {
-        Object::Project(manifest) => objects::apply_project(session, options, *manifest).await,
-        Object::Role(manifest) => objects::apply_role(session, options, *manifest).await,
-        Object::Account(manifest) => objects::apply_account(session, options, *manifest).await,
-        Object::InstanceType(manifest) => objects::apply_instance_type(session, options, *manifest).await,
-        Object::Preference(manifest) => objects::apply_preference(session, options, *manifest).await,
-        Object::Pool(manifest) => Box::pin(storage::apply_pool(session, options, *manifest)).await,
-        Object::StorageClass(manifest) => storage::apply_class(session, options, *manifest).await,
-        Object::Image(manifest) => Box::pin(storage::apply_image(session, options, *manifest)).await,
-        Object::Network(manifest) => objects::apply_network(session, options, *manifest).await,
-        Object::BgpPeer(manifest) => network_objects::apply(session, options, manifest.metadata, manifest.spec).await,
+        Object::Project(manifest) => Box::pin(objects::apply_project(session, options, *manifest)),
+        Object::Role(manifest) => Box::pin(objects::apply_role(session, options, *manifest)),
+        Object::Account(manifest) => Box::pin(objects::apply_account(session, options, *manifest)),
+        Object::InstanceType(manifest) => Box::pin(objects::apply_instance_type(session, options, *manifest)),
+        Object::Preference(manifest) => Box::pin(objects::apply_preference(session, options, *manifest)),
+        Object::Host(manifest) => Box::pin(host::apply(session, options, *manifest)),
+        Object::FailoverSettings(manifest) => Box::pin(settings::apply_failover(session, options, *manifest)),
+        Object::MigrationSettings(manifest) => Box::pin(settings::apply_migration(session, options, *manifest)),
+        Object::UpdateSettings(manifest) => Box::pin(settings::apply_updates(session, options, *manifest)),
+        Object::Receiver(manifest) => Box::pin(settings::apply_receiver(session, options, *manifest)),
+        Object::SingleSignOn(manifest) => Box::pin(settings::apply_single_sign_on(session, options, *manifest)),
+        Object::Pool(manifest) => Box::pin(storage::apply_pool(session, options, *manifest)),
+        Object::StorageClass(manifest) => Box::pin(storage::apply_class(session, options, *manifest)),
+        Object::Image(manifest) => Box::pin(storage::apply_image(session, options, *manifest)),
+        Object::Network(manifest) => Box::pin(objects::apply_network(session, options, *manifest)),
+        Object::BgpPeer(manifest) => {
+            Box::pin(network_objects::apply(session, options, manifest.metadata, manifest.spec))
+        }
         Object::AddressPool(manifest) => {
-            network_objects::apply(session, options, manifest.metadata, manifest.spec).await
+            Box::pin(network_objects::apply(session, options, manifest.metadata, manifest.spec))
         }
         Object::NetworkPolicy(manifest) => {
-            network_objects::apply(session, options, manifest.metadata, manifest.spec).await
+            Box::pin(network_objects::apply(session, options, manifest.metadata, manifest.spec))
         }
         Object::LoadBalancer(manifest) => {
-            network_objects::apply(session, options, manifest.metadata, manifest.spec).await
+            Box::pin(network_objects::apply(session, options, manifest.metadata, manifest.spec))
         }
         Object::ExternalAddress(manifest) => {
-            network_objects::apply(session, options, manifest.metadata, manifest.spec).await
+            Box::pin(network_objects::apply(session, options, manifest.metadata, manifest.spec))
         }
-        Object::MigrationPolicy(manifest) => Box::pin(mobility::apply_policy(session, options, *manifest)).await,
-        Object::DisruptionBudget(manifest) => Box::pin(mobility::apply_budget(session, options, *manifest)).await,
-        Object::GuestCluster(manifest) => Box::pin(guest_cluster::apply(session, options, *manifest)).await,
-        Object::Secret(manifest) => objects::apply_secret(session, options, *manifest).await,
-        Object::Volume(manifest) => objects::apply_volume(session, options, *manifest).await,
-        Object::VirtualMachine(manifest) => Box::pin(vm::apply(session, options, *manifest)).await,
+        Object::MigrationPolicy(manifest) => Box::pin(mobility::apply_policy(session, options, *manifest)),
+        Object::DisruptionBudget(manifest) => Box::pin(mobility::apply_budget(session, options, *manifest)),
+        Object::GuestCluster(manifest) => Box::pin(guest_cluster::apply(session, options, *manifest)),
+        Object::Secret(manifest) => Box::pin(objects::apply_secret(session, options, *manifest)),
+        Object::Volume(manifest) => Box::pin(objects::apply_volume(session, options, *manifest)),
+        Object::VirtualMachine(manifest) => Box::pin(vm::apply(session, options, *manifest)),
     }
 }
 
-fn print_summary(session: &mut Session<'_>, is_dry_run: bool, results: &[AppliedObject]) {
+fn print_results(
+    session: &mut Session<'_>,
+    is_dry_run: bool,
+    is_diff: bool,
+    results: &[AppliedObject],
+) -> Result<(), Failure> {
+    if is_dry_run || session.global.output != Output::Table {
+        let text = |applied: &AppliedObject| if is_diff { applied.diff() } else { applied.line(is_dry_run) };
+        session.print(&results, |_| results.iter().map(text).collect())?;
+    }
     let (created, updated) = if is_dry_run { ("to create", "to update") } else { ("created", "updated") };
     let count = |outcome| results.iter().filter(|applied| applied.outcome == outcome).count();
+    let deleted = match count(Outcome::Deleted) {
+        0 => String::new(),
+        count if is_dry_run => format!("{count} to delete, "),
+        count => format!("{count} deleted, "),
+    };
     session.printer.print_note(&format!(
-        "{}{} {created}, {} {updated}, {} unchanged, {} failed",
+        "{}{} {created}, {} {updated}, {deleted}{} unchanged, {} failed",
         if is_dry_run { "dry run: " } else { "" },
         count(Outcome::Created),
         count(Outcome::Updated),
         count(Outcome::Unchanged),
         count(Outcome::Failed)
     ));
+    Ok(())
 }
 
 async fn wait_until_running(session: &mut Session<'_>, name: String, timeout: Duration) -> Result<(), Failure> {

@@ -289,7 +289,7 @@ pub(super) async fn apply_network(
     Ok(Change::Created)
 }
 
-/// Replaces the content every time, because the cluster shows it to nobody.
+/// Sends the content every time, because only the cluster can compare it.
 pub(super) async fn apply_secret(
     session: &mut Session<'_>,
     options: &mut Options,
@@ -298,20 +298,23 @@ pub(super) async fn apply_secret(
     let (name, project) = (manifest.metadata.name.to_string(), session.global.project.clone());
     let wrong = |reason: &str| Failure::failed(format!("Secret {name}: {reason}")).code("BE-1007");
     let data = match (manifest.data, manifest.binary_data) {
-        (Some(text), None) => text.into_bytes(),
+        (Some(text), None) => Some(text.into_bytes()),
         (None, Some(encoded)) => {
             let compact: String = encoded.split_whitespace().collect();
-            STANDARD.decode(compact).map_err(|error| wrong(&format!("binaryData is not Base64: {error}")))?
+            Some(STANDARD.decode(compact).map_err(|error| wrong(&format!("binaryData is not Base64: {error}")))?)
         }
-        (None, None) => {
-            return Err(wrong("it has neither data nor binaryData")
-                .hint("secrets are never exported; write the content into one of the two fields"));
-        }
+        (None, None) => None,
         (Some(_), Some(_)) => return Err(wrong("it has both data and binaryData").hint("remove one of the two")),
     };
     let names = match options.secret_names.entry(project.clone()) {
         Entry::Occupied(known) => known.into_mut(),
         Entry::Vacant(unknown) => unknown.insert(secret_names(session).await?),
+    };
+    let Some(data) = data else {
+        let missing = wrong("it has neither data nor binaryData").hint(
+            "secrets are never exported; write the content into one of the two fields, or create the secret first",
+        );
+        return if names.contains(&name) { Ok(Change::Unchanged) } else { Err(missing) };
     };
     let exists = !names.insert(name.clone());
     let (write, request_kind) = plain_write(None, format!("berth secret list --project {project}"));
@@ -321,8 +324,9 @@ pub(super) async fn apply_secret(
         return Ok(Change::Created);
     }
     let request = v1::UpdateSecretRequest { write, project, name, data };
-    change!(session, options, &request_kind, secret::service_client, update_secret as UpdateSecret, request)?;
-    Ok(Change::Updated(Vec::new()))
+    let answer =
+        change!(session, options, &request_kind, secret::service_client, update_secret as UpdateSecret, request)?;
+    Ok(if answer.is_some_and(|answer| answer.unchanged) { Change::Unchanged } else { Change::Updated(Vec::new()) })
 }
 
 async fn secret_names(session: &mut Session<'_>) -> Result<BTreeSet<String>, Failure> {

@@ -15,7 +15,7 @@ use super::objects::{to_json, unchanged_or_error};
 use super::{Change, Options};
 use crate::args::common::JobWaitArgs;
 use crate::commands::request::{none_if_not_found, plain_write, qualified_secret};
-use crate::commands::{Session, image, job, migration, pool, storageclass};
+use crate::commands::{Session, image, job, machine_details, migration, pool, storageclass};
 use crate::failure::Failure;
 use crate::manifest::{ImageManifest, ImageSpec, Metadata, PoolManifest, StorageClassManifest};
 
@@ -32,6 +32,8 @@ pub(super) async fn apply_pool(
     if let Some(schedules) = &mut spec.schedules {
         schedules.iter_mut().for_each(ScheduleSpec::normalise);
         schedules.sort_by(|one, other| one.name.cmp(&other.name));
+        let has_zone = schedules.iter().any(|schedule| schedule.time_zone.is_some());
+        machine_details::require_if(session, has_zone, "timeZone").await?;
     }
     for location in [&mut spec.path, &mut spec.url].into_iter().flatten() {
         location.truncate(location.trim_end_matches('/').len());

@@ -1,5 +1,6 @@
 //! Creates and updates VMs.
 
+use berth_model::Meta;
 use berth_model::vm::Guest;
 use berth_proto::v1;
 use berth_view::VmView;
@@ -9,7 +10,7 @@ use berth_view::vm::VmSpecView;
 use serde_json::{Value, json};
 
 use super::difference::{Difference, differences};
-use super::dry_run::{Step, change};
+use super::dry_run::{Step, change, unchecked_change};
 use super::objects::check_class;
 use super::{Change, Options};
 use crate::client::RequestKind;
@@ -31,6 +32,7 @@ const PROTECTION_FIELD: &str = "mobility.protection";
 struct VmChanges {
     differences: Vec<Difference>,
     labels: Vec<String>,
+    notes: Option<String>,
     /// Fields of the spec, by their names in the API.
     fields: Vec<String>,
     /// All current NICs, if one of them gets other prefixes or options.
@@ -120,11 +122,14 @@ fn compare(
     let mut changes = VmChanges::default();
     let annotations =
         differences("metadata.annotations", &json!(metadata.annotations), &json!(current.metadata.annotations));
-    if let Some(first) = annotations.first() {
+    let notes_field = format!("metadata.annotations.{}", Meta::NOTES_ANNOTATION);
+    if let Some(first) = annotations.iter().find(|change| change.field != notes_field) {
         return Err(Failure::failed(format!("annotations of a VM cannot be changed: {first}"))
             .code("BE-2010")
             .hint("remove them from the manifest, or use labels"));
     }
+    changes.notes = metadata.annotations.get(Meta::NOTES_ANNOTATION).filter(|_| !annotations.is_empty()).cloned();
+    changes.differences = annotations;
     let labels = differences("metadata.labels", &json!(metadata.labels), &json!(current.metadata.labels));
     changes.labels = metadata
         .labels
@@ -318,6 +323,11 @@ async fn execute(
         let request = v1::UpdateLabelsRequest { write, project, name, set, remove: Vec::new() };
         let answer = change!(session, options, &request_kind, service_client, update_labels as UpdateLabels, request)?;
         session.print_warnings(&answer.unwrap_or_default().warnings);
+    }
+    if let Some(notes) = changes.notes.clone() {
+        let (write, request_kind) = write_options();
+        let request = v1::SetNotesRequest { write, project: project.clone(), name: name.clone(), notes };
+        unchecked_change!(session, options, &request_kind, service_client, set_notes, request)?;
     }
     if !changes.rerouted_nics.is_empty() {
         let ((write, request_kind), nics) = (write_options(), changes.rerouted_nics.iter().cloned().map(Into::into));

@@ -1,5 +1,6 @@
 //! `berth backup schedule`. A schedule is a part of its pool, so each change is one of the pool.
 
+use berth_model::TimeZone;
 use berth_model::storage::PoolAccess;
 use berth_proto::v1;
 use berth_view::spec::{ByteAmount, ScheduleSpec};
@@ -9,7 +10,7 @@ use crate::args::backup::{ScheduleName, ScheduleSettings, ScheduleVerb};
 use crate::client::RequestKind;
 use crate::commands::pool::service_client;
 use crate::commands::request::send;
-use crate::commands::{Session, WriteOptions, migration};
+use crate::commands::{Session, WriteOptions, machine_details, migration};
 use crate::failure::Failure;
 use crate::render;
 use crate::render::backup::schedules_of;
@@ -41,6 +42,9 @@ pub(super) async fn run(mut session: Session<'_>, verb: ScheduleVerb) -> Result<
         }
     };
     migration::require_support(&mut session).await?;
+    let has_zone =
+        request.put_schedules.iter().any(|schedule| schedule.time_zone.parse::<TimeZone>() != Ok(TimeZone::UTC));
+    machine_details::require_if(&mut session, has_zone, "--time-zone").await?;
     let (uid, revision) = (Some(pool.metadata.uid.clone()), Some(pool.metadata.revision));
     let WriteOptions { write, request_kind } =
         WriteOptions::new(None, uid, revision, "berth backup schedule list".into());
@@ -66,6 +70,7 @@ fn changed(spec: ScheduleSpec, settings: &ScheduleSettings, project: String) -> 
         cluster_state,
         every: settings.every.unwrap_or(spec.every),
         at: settings.at.unwrap_or(spec.at),
+        time_zone: settings.time_zone.as_ref().map(ToString::to_string).or(spec.time_zone),
         keep_last: settings.keep_last.unwrap_or(spec.keep_last),
         keep_daily: settings.keep_daily.unwrap_or(spec.keep_daily),
         keep_weekly: settings.keep_weekly.unwrap_or(spec.keep_weekly),

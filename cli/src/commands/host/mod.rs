@@ -17,6 +17,6 @@ use berth_proto::v1::host_service_client::HostServiceClient;
 
 use crate::client::MAX_RESPONSE_BYTES;
 
-fn service_client(channel: Channel) -> HostServiceClient<Channel> {
+pub(super) fn service_client(channel: Channel) -> HostServiceClient<Channel> {
     HostServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }

@@ -19,7 +19,7 @@ use crate::render;
 /// Number of jobs per request.
 const PAGE_SIZE: u32 = 500;
 
-fn service_client(channel: Channel) -> JobServiceClient<Channel> {
+pub(super) fn service_client(channel: Channel) -> JobServiceClient<Channel> {
     JobServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 

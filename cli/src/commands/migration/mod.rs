@@ -2,7 +2,7 @@
 
 pub(super) mod policy;
 pub(super) mod rebalance;
-mod settings;
+pub(super) mod settings;
 pub(super) mod start;
 mod wait;
 

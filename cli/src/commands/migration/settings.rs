@@ -11,7 +11,7 @@ use crate::commands::{Session, WriteOptions, require_field};
 use crate::failure::Failure;
 use crate::render;
 
-pub(super) async fn get(session: &mut Session<'_>) -> Result<v1::ClusterMobilityAnswer, Failure> {
+pub(in crate::commands) async fn get(session: &mut Session<'_>) -> Result<v1::ClusterMobilityAnswer, Failure> {
     let request = v1::GetClusterMobilityRequest { consistency: session.consistency() };
     send!(session, &RequestKind::Read, service_client, get_cluster_mobility, request)
 }

@@ -96,7 +96,9 @@ pub(super) async fn confirm_restore(session: &mut Session<'_>, name: &str, yes: 
     if !yes && can_ask() {
         let snapshot = get(session, name).await?;
         let (title, time) = (title(&snapshot), snapshot.metadata.created_at);
-        confirm(session, &format!("this restores {title}; all data written since {time} is lost"), yes).await?;
+        let target =
+            snapshot.status.renamed_to.map(|name| format!(", whose VM is now called {name}")).unwrap_or_default();
+        confirm(session, &format!("this restores {title}{target}; all data written since {time} is lost"), yes).await?;
     }
     Ok(())
 }
@@ -153,7 +155,8 @@ async fn list(
     let (mut snapshots, mut page_token) = (Vec::new(), String::new());
     let revision = loop {
         let (consistency, project) = (session.consistency(), project.clone());
-        let request = v1::ListSnapshotsRequest { consistency, project, page_size: PAGE_SIZE, page_token };
+        let request =
+            v1::ListSnapshotsRequest { consistency, project, page_size: PAGE_SIZE, page_token, vm: String::new() };
         let answer = send!(session, &RequestKind::Read, service_client, list_snapshots, request)?;
         snapshots.extend(
             answer.snapshots.into_iter().filter(|snapshot| snapshot.backup == is_backup).map(SnapshotView::from),

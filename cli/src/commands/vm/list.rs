@@ -29,12 +29,7 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, list: ListArgs) -
     if session.global.output == Output::Yaml
         && let Some(disks) = none_if_rejected(volume::read::fetch(&mut session, &project, true).await)?
     {
-        let disks: HashMap<_, _> = disks.items.iter().map(|disk| (&disk.metadata.uid, disk)).collect();
-        for vm in &mut vms {
-            if let Some(disk) = disks.get(&vm.metadata.uid) {
-                vm.spec.add_boot_disk(disk);
-            }
-        }
+        add_boot_disks(&mut vms, &disks.items);
     }
     if vms.is_empty() && !selector.is_empty() {
         note_no_match(&mut session, selector);
@@ -73,6 +68,15 @@ pub(in crate::commands) async fn fetch(
         page_token = answer.next_page_token;
         if page_token.is_empty() {
             return Ok((vms, answer.revision));
+        }
+    }
+}
+
+pub(in crate::commands) fn add_boot_disks(vms: &mut [VmView], disks: &[berth_view::VolumeView]) {
+    let disks: HashMap<_, _> = disks.iter().map(|disk| (&disk.metadata.uid, disk)).collect();
+    for vm in vms {
+        if let Some(disk) = disks.get(&vm.metadata.uid) {
+            vm.spec.add_boot_disk(disk);
         }
     }
 }

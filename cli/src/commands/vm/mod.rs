@@ -16,6 +16,7 @@ pub(super) mod import;
 pub(super) mod label;
 pub(super) mod list;
 pub(super) mod nic;
+pub(super) mod notes;
 pub(super) mod pause;
 mod ready;
 pub(super) mod relocate;

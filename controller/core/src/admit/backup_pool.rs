@@ -46,6 +46,8 @@ pub struct ScheduleRequest {
     pub saves_state: bool,
     pub every: Millis,
     pub at: Millis,
+    /// Empty keeps that of the schedule which it replaces, because older clients know no zones.
+    pub time_zone: String,
     pub retention: Retention,
     pub verify_every: Millis,
     pub max_running: u32,
@@ -104,17 +106,23 @@ pub(crate) fn set_schedules(view: &Cluster, pool: &str, changes: &ScheduleChange
     if *changes == ScheduleChanges::default() {
         return Ok(None);
     }
-    let mut put = BTreeMap::new();
+    let (pool, mut put) = (parse_name("pool name", pool)?, BTreeMap::new());
     for request in &changes.put {
-        if put.insert(parse_name("schedule name", &request.name)?, parse_schedule(view, request)?).is_some() {
+        let name = parse_name("schedule name", &request.name)?;
+        let replaced = view.pool(&pool).and_then(|pool| pool.backups.schedules.get(&name));
+        if put.insert(name, parse_schedule(view, request, replaced)?).is_some() {
             return Err(Error::invalid("BE-1060", format!("two schedules have the name {:?}", request.name)));
         }
     }
     let remove = changes.remove.iter().map(|name| parse_name("schedule name", name)).collect::<Result<_, _>>()?;
-    Ok(Some(BackupCommand::SetSchedules { pool: parse_name("pool name", pool)?, put, remove }.into()))
+    Ok(Some(BackupCommand::SetSchedules { pool, put, remove }.into()))
 }
 
-fn parse_schedule(view: &Cluster, request: &ScheduleRequest) -> Result<BackupSchedule, Error> {
+fn parse_schedule(
+    view: &Cluster,
+    request: &ScheduleRequest,
+    replaced: Option<&BackupSchedule>,
+) -> Result<BackupSchedule, Error> {
     let ScheduleRequest {
         name,
         selector,
@@ -122,6 +130,7 @@ fn parse_schedule(view: &Cluster, request: &ScheduleRequest) -> Result<BackupSch
         saves_state,
         every,
         at,
+        time_zone,
         retention,
         verify_every,
         max_running,
@@ -137,6 +146,11 @@ fn parse_schedule(view: &Cluster, request: &ScheduleRequest) -> Result<BackupSch
     if let Some(name) = project.clone().filter(|name| !view.projects.contains_key(name)) {
         return Err(Rejection::ProjectNotFound { name }.into());
     }
+    let time_zone = if time_zone.is_empty() {
+        replaced.map(|schedule| schedule.time_zone.clone()).unwrap_or_default()
+    } else {
+        time_zone.parse().map_err(invalid)?
+    };
     let every = if every == Millis(0) { BackupSchedule::DAY } else { every };
     let (verify_every, bandwidth) =
         ((verify_every.0 > 0).then_some(verify_every), (bandwidth.0 > 0).then_some(bandwidth));
@@ -153,9 +167,18 @@ fn parse_schedule(view: &Cluster, request: &ScheduleRequest) -> Result<BackupSch
     ];
     match problems.into_iter().find(|(is_found, _)| *is_found) {
         Some((_, problem)) => Err(invalid(problem)),
-        None => {
-            Ok(BackupSchedule { vms, project, saves_state, every, at, retention, verify_every, max_running, bandwidth })
-        }
+        None => Ok(BackupSchedule {
+            vms,
+            project,
+            saves_state,
+            every,
+            at,
+            time_zone,
+            retention,
+            verify_every,
+            max_running,
+            bandwidth,
+        }),
     }
 }
 

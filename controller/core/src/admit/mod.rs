@@ -99,7 +99,7 @@ pub use protection::default_protection_warning;
 pub use restore::RestoreOptions;
 pub(crate) use restore::{Restore, find_backup};
 pub use secret::{CreateSecret, create_secret, delete_secret, update_secret};
-pub(crate) use secret::{decrypt_secret, use_secret};
+pub(crate) use secret::{decrypt_secret, is_secret_unchanged, use_secret};
 pub(crate) use seed_data::seed_warnings;
 pub use snapshot::{CreateSnapshot, create_snapshot};
 pub(crate) use vm::preview_spec;

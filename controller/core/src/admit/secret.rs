@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use berth_model::access::Right;
 use berth_model::secret::Secret;
 use berth_model::session::UserData;
-use berth_model::{Bytes, Name, Sealed, Uid};
+use berth_model::{Actor, Bytes, Name, Sealed, Uid};
 use berth_state::{Body, Cluster, Rejection};
 
 use super::fields::{check_labels, parse_name, parse_project};
@@ -71,6 +72,21 @@ pub fn update_secret(view: &Cluster, target: &Target, data: &[u8], seal: &dyn Se
     let (size, data) = seal_secret(data, meta.uid, seal)?;
     let (project, name) = (meta.project.clone(), meta.name.clone());
     Ok(Body::UpdateSecret { uid: meta.uid, project, name, size, data, expect: target.precondition() })
+}
+
+/// Whether the secret is the expected one and has this data. It is false for an actor who could not read the secret
+/// through a VM anyway, and who could otherwise try guesses.
+pub(crate) fn is_secret_unchanged(
+    view: &Cluster,
+    actor: &Actor,
+    target: &Target,
+    data: &[u8],
+    seal: &dyn Seal,
+) -> bool {
+    let Ok(meta) = find_secret(view, target).map(|secret| &secret.meta) else { return false };
+    target.expected_revision.is_none_or(|expected| expected == meta.revision.0)
+        && view.authorise(actor, Right::SecretUse, Some(&meta.project)).is_ok()
+        && use_secret(view, &meta.project, meta.name.as_str(), seal).is_ok_and(|stored| stored.0 == data)
 }
 
 pub fn delete_secret(view: &Cluster, target: &Target) -> Result<Body, Error> {

@@ -13,7 +13,7 @@ use berth_state::{Cluster, Rejection};
 pub(crate) use description::{Original, describe, written_by};
 pub(crate) use scan::{Next, Scan};
 pub(crate) use schedule::Scheduler;
-pub use status::{VmBackups, schedules};
+pub use status::{VmBackups, next_backup_at, schedules};
 pub use warnings::{
     backup_warning, etcd_backup_warning, guest_cluster_warning, pool_warning, unreported_hosts_warning,
     version_warning, vm_warning, withheld_pool_warnings,

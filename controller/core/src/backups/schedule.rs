@@ -196,7 +196,7 @@ impl Round<'_> {
         let Selection { pool, name, schedule, .. } = *selection;
         let key = (pool.meta.uid, name.clone(), subject);
         let is_allowed = !self.attempts.contains_key(&key);
-        let until = self.now.plus(RETRY_DELAY).min(schedule.due_at(self.now).plus(schedule.every));
+        let until = self.now.plus(RETRY_DELAY).min(schedule.next_at(self.now));
         self.attempts.entry(key).or_insert(until);
         is_allowed
     }
@@ -225,8 +225,8 @@ fn expired<'a>(schedule: &BackupSchedule, backups: &[&'a Snapshot], now: Timesta
         due_time(backup).filter(|due| entry_time(backup).since(*due) > schedule.every).unwrap_or(backup.meta.created_at)
     };
     let latest = now.plus(MAX_ERROR);
-    let mut kept = kept_by_rules(schedule.retention, &good, entry_time, latest);
-    kept.extend(kept_by_rules(schedule.retention, &good, leader_time, latest));
+    let mut kept = kept_by_rules(schedule, &good, entry_time, latest);
+    kept.extend(kept_by_rules(schedule, &good, leader_time, latest));
     let undated = good.iter().filter(|backup| leader_time(backup) > latest);
     let verified = good.iter().find(|backup| schedule.verify_every.is_some() && backup.facts.verified_at.is_some());
     kept.extend(undated.chain(verified).chain(good.first()).map(|backup| backup.meta.uid));
@@ -242,7 +242,7 @@ fn expired<'a>(schedule: &BackupSchedule, backups: &[&'a Snapshot], now: Timesta
 
 /// Backups with a time after `latest` are from a wrong clock, and fill no place of a rule.
 fn kept_by_rules(
-    retention: Retention,
+    schedule: &BackupSchedule,
     backups: &[&Snapshot],
     time_of: impl Fn(&Snapshot) -> Timestamp,
     latest: Timestamp,
@@ -250,7 +250,7 @@ fn kept_by_rules(
     let mut dated: Vec<_> = backups.iter().copied().filter(|backup| time_of(backup) <= latest).collect();
     dated.sort_by_key(|backup| std::cmp::Reverse(time_of(backup)));
     let times: Vec<_> = dated.iter().map(|backup| time_of(backup)).collect();
-    let kept = dated.iter().zip(retention.keeps(&times)).filter(|(_, is_kept)| *is_kept);
+    let kept = dated.iter().zip(schedule.retention.keeps(&times, &schedule.time_zone)).filter(|(_, is_kept)| *is_kept);
     kept.map(|(backup, _)| backup.meta.uid).collect()
 }
 

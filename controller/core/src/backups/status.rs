@@ -41,6 +41,12 @@ impl<'a> VmBackups<'a> {
     }
 }
 
+/// When the next schedule that selects the VM is due.
+pub fn next_backup_at(view: &Cluster, vm: &Vm, now: Timestamp) -> Option<Timestamp> {
+    let selecting = schedules(view).filter(|(_, _, schedule)| schedule.selects(&vm.meta));
+    selecting.map(|(_, _, schedule)| schedule.next_at(now)).min()
+}
+
 fn obstacle(view: &Cluster, vm: &Vm) -> Option<String> {
     let Some(host) = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host)) else {
         return Some("it is on no host".into());

@@ -21,8 +21,8 @@ use berth_state::testing::{World, create_project_command, delete_vm_command};
 use berth_state::{Body, Precondition};
 
 use super::description::decode;
-use super::{Next, Original, Scan, Scheduler, VmBackups, describe};
-use crate::admit::{Restore, RestoreOptions, Target};
+use super::{Next, Original, Scan, Scheduler, VmBackups, describe, next_backup_at};
+use crate::admit::{Restore, RestoreOptions, ScheduleChanges, ScheduleRequest, Target, set_schedules};
 use crate::error::Error;
 use crate::ports::Seal as _;
 use crate::testing::ReversingSeal;
@@ -268,6 +268,25 @@ fn schedule_keeps_its_limits() {
         }
         (0..3).for_each(|_| pass_day(&mut world));
         assert_eq!(backups(&world).len(), 3 * 2);
+    }
+}
+
+#[test]
+fn request_without_a_time_zone_keeps_the_stored_one() {
+    let mut world = world_with_schedule(daily_schedule(), &[1]);
+    for (time_zone, hour) in [("asia/tokyo", Ok(15)), ("", Ok(15)), ("Tokyo", Err("BE-1060")), ("UTC", Ok(0))] {
+        let request = ScheduleRequest {
+            name: "nightly".into(),
+            selector: Some(String::new()),
+            time_zone: time_zone.into(),
+            ..ScheduleRequest::default()
+        };
+        let changes = ScheduleChanges { put: vec![request], remove: Vec::new() };
+        let next = set_schedules(&world.cluster, "vault", &changes).map_err(|error| error.code).map(|command| {
+            world.apply_ok(command.unwrap());
+            next_backup_at(&world.cluster, world.current_vm(vm_uid(1)), world.now).unwrap()
+        });
+        assert_eq!(next.map(|time| time.as_millis() / 3_600_000 % 24), hour, "{time_zone:?}");
     }
 }
 

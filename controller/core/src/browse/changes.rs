@@ -158,8 +158,11 @@ fn may_know(reader: &Reader, rights: &Rights, kind: ObjectKind, project: Option<
         ObjectKind::Host | ObjectKind::Drain | ObjectKind::Pool | ObjectKind::Ceph => allows(Right::HostRead),
         ObjectKind::Account => allows(Right::AccountRead) || allows_somewhere(Right::MemberRead),
         ObjectKind::Token => allows(Right::AccountRead),
-        ObjectKind::Authority | ObjectKind::UpdateSettings | ObjectKind::Rollout | ObjectKind::RolloutMachine => {
-            allows(Right::ClusterRead)
-        }
+        ObjectKind::Settings
+        | ObjectKind::Notifications
+        | ObjectKind::Authority
+        | ObjectKind::UpdateSettings
+        | ObjectKind::Rollout
+        | ObjectKind::RolloutMachine => allows(Right::ClusterRead),
     }
 }

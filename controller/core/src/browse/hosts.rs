@@ -138,7 +138,7 @@ impl HostRow {
 }
 
 /// Conditions of hosts that an operator should mend when they are false. Others describe a choice, such as `PagesMerged`.
-const REQUIRED_CONDITIONS: [&str; 8] = [
+pub(crate) const REQUIRED_CONDITIONS: [&str; 9] = [
     Host::SCAN_CONDITION,
     Host::MEMORY_CONDITION,
     Host::RENEWAL_CONDITION,
@@ -147,6 +147,7 @@ const REQUIRED_CONDITIONS: [&str; 8] = [
     "HugepagesReady",
     "PciDevicesReady",
     "VersionsSupported",
+    "SystemMirrored",
 ];
 
 /// The most serious problem of a host.

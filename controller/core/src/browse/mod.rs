@@ -19,10 +19,12 @@ use berth_model::access::Right;
 use berth_state::Cluster;
 
 pub use changes::{ChangeLog, ChangeWatch, Changes};
+pub(crate) use hosts::REQUIRED_CONDITIONS;
 pub use hosts::{Bookings, HostOrder, HostQuery, HostRow};
 pub use outage::{FailureDomain, Outage, outage};
 pub use rights::Rights;
 pub use summary::{Attention, Finding, HostSummary, Summary};
+pub(crate) use summary::{of_pools, of_quota};
 pub use text::SearchText;
 pub use vms::{PhaseCounts, VmOrder, VmQuery, VmWindow};
 

@@ -5,7 +5,7 @@ use berth_model::ceph::HealthLevel;
 use berth_model::guest_cluster::GuestClusterPhase;
 use berth_model::host::Liveness;
 use berth_model::mobility::DrainState;
-use berth_model::project::QuotaResource;
+use berth_model::project::{Project, QuotaResource};
 use berth_model::storage::{Job, JobAction, JobResult, PoolKind, PoolOnHost};
 use berth_model::{Meta, Millis, Name};
 use berth_state::Cluster;
@@ -199,14 +199,7 @@ pub(super) fn summarise(index: &Index, reader: &Reader, project: Option<&Name>) 
     });
     attention.push(Reason::JobFailed.of_all(failed));
     let projects = view.projects.values().filter(|project| shows(Right::ProjectRead, &project.meta.name));
-    attention.push(Reason::QuotaNearlyUsed.of_all(projects.filter_map(|project| {
-        let describe = |(resource, limit): (&QuotaResource, &u64)| {
-            let used = view.amount_used(&project.meta.name, *resource);
-            let [used_text, limit_text] = [used, *limit].map(|amount| resource.format_amount(amount));
-            is_nearly_full(used, *limit).then(|| format!("{resource}: {used_text} of {limit_text} are used"))
-        };
-        project.quota.iter().find_map(describe).map(|message| Finding::in_cluster(&project.meta, message))
-    })));
+    attention.push(Reason::QuotaNearlyUsed.of_all(projects.filter_map(|project| of_quota(view, project))));
     attention.retain(|attention| attention.count > 0);
     attention.sort_by_key(|attention| !attention.is_critical);
 
@@ -218,6 +211,15 @@ pub(super) fn summarise(index: &Index, reader: &Reader, project: Option<&Name>) 
         active_migrations: view.active_migrations().filter(|one| shows(Right::VmRead, &one.meta.project)).count(),
         active_drains: index.hosts.all().filter(|row| reads_hosts && row.is_draining).count(),
     }
+}
+
+pub(crate) fn of_quota(view: &Cluster, project: &Project) -> Option<Finding> {
+    let describe = |(resource, limit): (&QuotaResource, &u64)| {
+        let used = view.amount_used(&project.meta.name, *resource);
+        let [used_text, limit_text] = [used, *limit].map(|amount| resource.format_amount(amount));
+        is_nearly_full(used, *limit).then(|| format!("{resource}: {used_text} of {limit_text} are used"))
+    };
+    project.quota.iter().find_map(describe).map(|message| Finding::in_cluster(&project.meta, message))
 }
 
 fn count_host(sum: HostSummary, row: &HostRow) -> HostSummary {
@@ -267,7 +269,7 @@ fn of_infrastructure(index: &Index) -> Vec<Attention> {
 }
 
 /// The shared pools that a host cannot use, and the pools that are nearly full, each with one such host.
-fn of_pools(view: &Cluster) -> (Vec<Finding>, Vec<Finding>) {
+pub(crate) fn of_pools(view: &Cluster) -> (Vec<Finding>, Vec<Finding>) {
     let (mut unavailable, mut full) = (Vec::new(), Vec::new());
     let alive = || view.hosts.values().filter(|host| host.liveness == Liveness::Alive);
     for pool in view.pools() {

@@ -1,6 +1,7 @@
 //! Tests of [`Control`]: first answers, repeated requests, lagging members and lost answers.
 
 mod private_images;
+mod secrets;
 
 use std::time::Duration;
 

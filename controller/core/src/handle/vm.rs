@@ -94,6 +94,18 @@ impl Control {
         self.change_vm(caller, Right::VmPower, target, |vm, expect| Body::ResumeVm { vm, expect }).await
     }
 
+    pub async fn set_notes(&self, caller: &Caller, target: &Target, notes: &str) -> Result<Answer, Error> {
+        const MAX_BYTES: usize = 4096;
+        self.propose_change(caller, RequiredRight::InProject(Right::VmUpdate, &target.project), |view| {
+            if notes.len() > MAX_BYTES {
+                return Err(Error::invalid("BE-1170", format!("the notes are longer than {MAX_BYTES} bytes")));
+            }
+            let vm = admit::find_vm(view, target)?.uid();
+            Ok(berth_state::Body::SetNotes { vm, notes: notes.into(), expect: target.precondition() })
+        })
+        .await
+    }
+
     pub async fn update_labels(
         &self,
         caller: &Caller,

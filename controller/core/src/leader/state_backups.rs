@@ -118,15 +118,16 @@ impl Upload {
             };
             return step.propose(vec![note.into()], |_| Event::Noted);
         };
+        let schedule = &self.pool.backups.schedules[&self.schedule];
         let keeps_all = Retention::default();
-        let retention =
-            if step.is_time_settled() { self.pool.backups.schedules[&self.schedule].retention } else { keeps_all };
+        let retention = if step.is_time_settled() { schedule.retention } else { keeps_all };
         let part = StatePart {
             series: self.series.clone(),
             saved_at: self.saved_at,
             index: self.sent_parts,
             data: UserData(data.to_vec()),
             retention: parts.next().is_none().then_some(retention),
+            time_zone: schedule.time_zone.clone(),
         };
         self.sent_parts += 1;
         step.call_backup_pool(self.host, &self.pool.meta.name, BackupAction::SaveState(part), |answer| {

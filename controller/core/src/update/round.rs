@@ -64,7 +64,7 @@ impl Round<'_> {
         let is_running = self.rollout.state == RolloutState::Running;
         let closed_window =
             self.view.updates.spec().window.filter(|window| !self.rollout.ignores_window && !window.is_open(self.time));
-        let hold = closed_window.and_then(|window| window.objection(self.time));
+        let hold = closed_window.as_ref().and_then(|window| window.objection(self.time));
         let mut hold = hold.or_else(|| self.source_problem()).unwrap_or_default();
         limit_text(&mut hold);
         if is_running && hold != self.rollout.message {

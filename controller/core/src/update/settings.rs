@@ -42,7 +42,7 @@ impl SettingsChange {
             channel: self.channel.as_deref().map_or(Ok(before.channel), str::parse)?,
             is_automatic: self.is_automatic.unwrap_or(before.is_automatic),
             window: match self.window.as_deref().map(str::trim) {
-                None => before.window,
+                None => before.window.clone(),
                 // That is how the settings show it.
                 Some(text) if text.is_empty() || text.eq_ignore_ascii_case("any time") => None,
                 Some(window) => Some(window.parse()?),

@@ -13,7 +13,7 @@ const ID: &str = "0192f0c1-2c5e-7d4a-8f00-0123456789ab";
 fn request<T>(role: Role, message: T) -> Request<T> {
     let mut request = Request::new(message);
     let identity = Identity::new("lab", role, "ada").unwrap();
-    request.extensions_mut().insert(AuthenticatedCaller { identity, authenticated_by_token: false });
+    request.extensions_mut().insert(AuthenticatedCaller { identity });
     request
 }
 

@@ -7,13 +7,14 @@ use berth_model::Timestamp;
 use berth_proto::v1;
 use berth_state::Cluster;
 
+use super::warnings::warning;
+
 pub(super) fn clock_warnings(
     view: &Cluster,
     now: Timestamp,
     state: ClockState,
     wrong_clocks: &BTreeMap<Machine, i64>,
 ) -> Vec<v1::Warning> {
-    let warning = |kind: &str, member: &str, message| v1::Warning { kind: kind.into(), member: member.into(), message };
     let mut warnings = Vec::new();
     for (machine, seconds_ahead) in wrong_clocks {
         let (member, subject) = match machine {
@@ -22,11 +23,9 @@ pub(super) fn clock_warnings(
         };
         let (amount, direction) =
             (describe(seconds_ahead.unsigned_abs()), if *seconds_ahead > 0 { "ahead" } else { "behind" });
-        warnings.push(warning(
-            "ClockWrong",
-            member,
-            format!("{subject} is {amount} {direction}; check its time service"),
-        ));
+        let message = format!("{subject} is {amount} {direction}; check its time service");
+        let subject = if let Machine::Host(name) = machine { name.to_string() } else { String::new() };
+        warnings.push(v1::Warning { subject, ..warning("ClockWrong", member, message) });
     }
     let has_jumped = state == ClockState::Jumped || view.time.jumped_at.is_some();
     if state == ClockState::Disputed {

@@ -2,6 +2,7 @@
 
 mod clock_warnings;
 mod members;
+mod problems;
 mod status;
 mod version;
 mod warnings;
@@ -12,6 +13,7 @@ use tonic::{Request, Response, Status};
 
 use super::ServiceContext;
 
+pub(super) use problems::observe_problems;
 pub(super) use status::{own_status, query_members};
 
 pub(super) struct Service(pub(super) ServiceContext);

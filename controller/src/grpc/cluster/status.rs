@@ -46,12 +46,21 @@ pub(super) async fn get_cluster_status(
         .map(|expiry| expiry.into_warning(""))
         .collect::<Vec<_>>();
     let freshness = caller::consistency(request.get_ref().consistency);
+    let mut status = status_of_cluster(shared, freshness, is_forwarded).await?;
+    status.warnings.extend(expiring);
+    Ok(status)
+}
+
+pub(super) async fn status_of_cluster(
+    shared: &ServiceContext,
+    freshness: Consistency,
+    is_forwarded: bool,
+) -> Result<v1::ClusterStatus, Status> {
     let leadership = shared.cluster_handle.leadership();
     if let Some(leader) = leadership.leader_api.filter(|_| !leadership.is_leader && !is_forwarded)
         && let Ok(mut answer) = query_leader(shared, &leader, freshness).await
     {
         answer.answered_by.clone_from(&shared.own_member.name);
-        answer.warnings.extend(expiring);
         return Ok(answer);
     }
     let view = shared.cluster_handle.view(freshness).await.map_err(error::status)?;
@@ -65,26 +74,26 @@ pub(super) async fn get_cluster_status(
     let control = &shared.cluster_handle;
     all.extend(clock_warnings(&view, control.now(), control.clock_state(), &control.wrong_clocks()));
     all.extend(member_warnings);
-    all.extend(view.shutdown().map(|_| v1::Warning {
-        kind: "ShutDown".into(),
-        member: String::new(),
-        message: "the cluster keeps its guests down, and failover is suspended; 'berth cluster start' ends that".into(),
-    }));
-    let poor_host = berth_control::cpu_baseline::poor_host_warning(&view);
-    all.extend(poor_host.map(|message| v1::Warning { kind: "OldCpu".into(), member: String::new(), message }));
-    let withheld = berth_control::backups::withheld_pool_warnings(&view);
-    all.extend(withheld.map(|message| v1::Warning { kind: "PoolWithheld".into(), member: String::new(), message }));
-    all.extend(berth_control::backups::unreported_hosts_warning(&view).map(|message| v1::Warning {
-        kind: "HostNotReported".into(),
-        member: String::new(),
-        message,
-    }));
-    all.extend(shared.cluster_handle.other_machines().iter().map(|(host, machine)| v1::Warning {
-        kind: "OtherMachine".into(),
-        member: String::new(),
-        message: machine.describe(host),
-    }));
-    all.extend(expiring);
+    let mut warn = |kind, message| all.push(warnings::warning(kind, "", message));
+    if view.shutdown().is_some() {
+        warn(
+            "ShutDown",
+            "the cluster keeps its guests down, and failover is suspended; 'berth cluster start' ends that".into(),
+        );
+    }
+    if !view.hosts.is_empty() && view.hosts.values().all(|host| host.liveness == Liveness::Lost) {
+        warn("NoHostAlive", "no host sends heartbeats; 'berth health' lists all problems".into());
+    }
+    if let Some(message) = berth_control::cpu_baseline::poor_host_warning(&view) {
+        warn("OldCpu", message);
+    }
+    berth_control::backups::withheld_pool_warnings(&view).for_each(|message| warn("PoolWithheld", message));
+    if let Some(message) = berth_control::backups::unreported_hosts_warning(&view) {
+        warn("HostNotReported", message);
+    }
+    for (host, machine) in &control.other_machines() {
+        warn("OtherMachine", machine.describe(host));
+    }
     Ok(v1::ClusterStatus {
         cluster: info.map(|info| info.id.to_string()).unwrap_or_default(),
         incarnation: info.map(|info| info.incarnation.0).unwrap_or_default(),

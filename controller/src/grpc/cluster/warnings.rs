@@ -8,11 +8,15 @@ pub(super) const SILENT_AFTER_MS: u64 = 3000;
 /// Usage of the store, in percent of its limit, from which on a warning is shown. This leaves enough time to act.
 const NEARLY_FULL_PERCENT: u64 = 80;
 
+pub(super) fn warning(kind: &str, member: &str, message: String) -> v1::Warning {
+    v1::Warning { kind: kind.into(), member: member.into(), message, subject: String::new() }
+}
+
 /// Warnings that follow from the status of the members.
 pub(super) fn member_warnings(members: &[v1::Member], knows_leader: bool) -> Vec<v1::Warning> {
     let mut warnings = Vec::new();
     let mut warn = |kind: &str, member: &str, message: String| {
-        warnings.push(v1::Warning { kind: kind.into(), member: member.into(), message });
+        warnings.push(warning(kind, member, message));
     };
     let voters: Vec<&v1::Member> = members.iter().filter(|member| member.voter).collect();
     let majority = voters.len() / 2 + 1;
@@ -73,6 +77,7 @@ pub(super) fn version_warning(members: &[v1::Member], cluster_version: u32) -> O
     Some(v1::Warning {
         kind: "ClusterVersionBehind".into(),
         member: String::new(),
+        subject: String::new(),
         message: format!(
             "the cluster version is {cluster_version}, but all controllers support version {supported}: run 'berth cluster \
              raise-version' when no controller will return to an older release"
@@ -103,7 +108,7 @@ pub(super) fn log_warning_to_wire(warning: &berth_raft::Warning, own: &str) -> v
         Warning::SlowDisk { .. } => ("SlowDisk", own),
         Warning::Full { .. } => ("StoreFull", own),
     };
-    v1::Warning { kind: kind.into(), member: member.into(), message: warning.to_string() }
+    self::warning(kind, member, warning.to_string())
 }
 
 /// How many more failures the cluster tolerates.
@@ -140,7 +145,7 @@ mod tests {
     }
 
     fn warning_messages(members: &[v1::Member]) -> Vec<String> {
-        let line = |v1::Warning { kind, member, message }| format!("{kind} {member}: {message}");
+        let line = |v1::Warning { kind, member, message, .. }| format!("{kind} {member}: {message}");
         member_warnings(members, true).into_iter().map(line).collect()
     }
 

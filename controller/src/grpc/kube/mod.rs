@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant, SystemTime};
 
 use berth_control::Consistency;
-use berth_kube::{Api, Client, Journal, RequestKind, Status};
+use berth_kube::{Api, Client, RequestKind, Status};
 use berth_model::{Actor, ActorRole};
 use berth_pki::{AcceptedAny, Role, Token};
 use futures::future::{BoxFuture, Either};
@@ -28,10 +28,10 @@ use tonic::body::Body;
 use tonic::transport::server::Connected as _;
 use tower::{Layer, Service};
 
+use super::ServiceContext;
 use super::auth::{Connection, ConnectionInfo, TokenConnections};
 use super::limits::{BodyKind, CallerKey, RESPONSE_TIMEOUT, RateLimitLayer};
 use super::web::Web;
-use super::{ServiceContext, access};
 use crate::access_log::AccessLogEntry;
 
 /// How long a connection with HTTP/1.1 may stay without a request. Go clients close theirs after 90 seconds.
@@ -53,18 +53,12 @@ struct Shared {
 impl Server {
     pub(super) fn new(
         context: ServiceContext,
-        journal: Journal,
+        api: Api,
         token_connections: TokenConnections,
         rate_limits: RateLimitLayer,
         web: Web,
     ) -> Self {
-        let guests = Arc::new(access::Service(context.clone()));
-        let api = Api::new(context.cluster_handle.clone(), journal, guests, context.shutdown.clone());
         Self(Arc::new(Shared { api, context, token_connections, rate_limits, web }))
-    }
-
-    pub(super) fn api(&self) -> Api {
-        self.0.api.clone()
     }
 
     /// Serves the connections that do not use HTTP/2, and yields the others.

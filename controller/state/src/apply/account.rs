@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_model::access::{Account, Grant, Right, Role, built_in_role_rights};
+use berth_model::login::Logins;
 use berth_model::{Actor, ActorRole, Meta, Name, Timestamp, Uid};
 
 use super::{check_revision, credential};
@@ -37,11 +38,11 @@ pub(super) fn create(
         return Err(Rejection::FirstAccountNotAdmin { name: actor.name.clone() });
     }
     let meta = Meta { labels: (*labels).clone(), ..Meta::new(Name::default_project(), (*name).clone(), *uid, at) };
-    cluster.put_account(changes, Account { meta, grants: (*grants).clone() });
+    cluster.put_account(changes, Account { meta, grants: (*grants).clone(), logins: Logins::default() });
     Ok(Outcome::Done)
 }
 
-fn check_roles_exist(cluster: &Cluster, grants: &BTreeSet<Grant>) -> Result<(), Rejection> {
+pub(super) fn check_roles_exist(cluster: &Cluster, grants: &BTreeSet<Grant>) -> Result<(), Rejection> {
     for Grant { role, project } in grants {
         if cluster.role_rights(role).is_none() {
             return Err(Rejection::NotFound { kind: "role".into(), name: role.to_string() });
@@ -84,7 +85,7 @@ pub(super) fn update(
 }
 
 /// Rejects taking the role from the last administrator.
-fn check_admin_remains(cluster: &Cluster, without: &Name) -> Result<(), Rejection> {
+pub(super) fn check_admin_remains(cluster: &Cluster, without: &Name) -> Result<(), Rejection> {
     let is_admin = |account: &Arc<Account>| account.grants.iter().any(Cluster::is_admin_grant);
     if cluster.accounts.values().any(|account| account.meta.name != *without && is_admin(account)) {
         return Ok(());
@@ -160,6 +161,7 @@ pub(super) fn delete_role(
         return Err(Rejection::RoleInUse { name: name.clone(), account: account.meta.name.clone() });
     }
     cluster.remove_role(changes, name);
+    super::settings::remove_group_roles(cluster, changes, |grant| grant.role == *name);
     Ok(Outcome::Done)
 }
 
@@ -198,6 +200,7 @@ impl Cluster {
 /// Removes all grants in a project that is deleted. A later project with its name is a different one.
 pub(super) fn remove_project_grants(cluster: &mut Cluster, changes: &mut Vec<Change>, project: &Name) {
     let is_in_project = |grant: &Grant| grant.project.as_ref() == Some(project);
+    super::settings::remove_group_roles(cluster, changes, is_in_project);
     let members: Vec<Account> = cluster
         .accounts
         .values()

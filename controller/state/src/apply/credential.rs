@@ -89,6 +89,7 @@ pub(super) fn revoke_identity(
 ) -> Result<Outcome, Rejection> {
     if subject.role == ActorRole::Operator {
         check_admin_remains(cluster, &subject.name)?;
+        super::login::revoke(cluster, changes, &subject.name);
     }
     let is_of_subject = |token: &Token| match &token.purpose {
         TokenPurpose::Account { account }

@@ -15,10 +15,12 @@ mod host_admin;
 mod hotplug;
 mod kube;
 mod labels;
+mod login;
 mod migration;
 mod network;
 mod network_object;
 mod nic_options;
+mod notifications;
 mod orphan;
 mod power;
 mod prefix;
@@ -26,6 +28,7 @@ mod project;
 mod resize;
 mod sealing;
 mod secret;
+mod settings;
 mod storage;
 mod table_cache;
 mod time;
@@ -192,6 +195,9 @@ fn dispatch(
             vm::create(cluster, changes, at, &vm::NewVm { uid: *uid, project, name, labels, annotations, spec })
         }
         Body::Ceph(command) => ceph::execute(cluster, changes, command),
+        Body::Login(command) => login::execute(cluster, changes, command),
+        Body::Settings(command) => settings::execute(cluster, changes, command),
+        Body::SetNotes { vm, notes, expect } => vm::set_notes(cluster, changes, *vm, notes, *expect),
         Body::Drain(command) => drain::execute(cluster, changes, command),
         Body::Failover(command) => failover::execute(cluster, changes, command),
         Body::GuestCluster(command) => guest_cluster::execute(cluster, changes, command),

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use berth_model::access::Account;
 use berth_model::credential::{Authority, ResealedValue, SealedOwner, SealingKey};
 use berth_model::kube::KubeObject;
 use berth_model::secret::Secret;
@@ -41,6 +42,10 @@ pub(super) fn check_sealing_key(cluster: &Cluster, body: &Body) -> Result<(), Re
         Body::Kube(command) => match &**command {
             KubeCommand::Put { object, .. } => Some(&object.body),
             KubeCommand::NoteProgress { .. } | KubeCommand::Remove { .. } => None,
+        },
+        Body::Login(command) => match &command.change {
+            crate::logins::LoginChange::SetPassword { secrets, .. } => Some(secrets),
+            _ => None,
         },
         Body::CreateSecret { data, .. } | Body::UpdateSecret { data, .. } => Some(data),
         Body::KeepAuthority { issuer } | Body::ReplaceAuthority { issuer, .. } => Some(&issuer.key),
@@ -99,6 +104,14 @@ pub(super) fn store_resealed_values(
                     cluster.set_kube_object(changes, key, Some(object));
                 }
             }
+            SealedOwner::Account(name) => {
+                if let Some(mut account) = cluster.accounts.get(name).map(|account| Account::clone(account))
+                    && let Some(password) = account.logins.password.as_mut().filter(|own| is_same(&own.secrets))
+                {
+                    password.secrets = data.clone();
+                    cluster.put_account(changes, account);
+                }
+            }
             SealedOwner::Authority => {
                 let issuer = cluster.authority.as_ref().and_then(|sealed| sealed.issuer.as_ref());
                 if issuer.is_some_and(|issuer| is_same(&issuer.key)) {
@@ -148,6 +161,12 @@ impl Cluster {
         let secrets = self.secrets.values().map(move |secret| (of_secret(&secret.meta), &secret.data));
         let issuer = self.authority.iter().filter_map(|secret| secret.issuer.as_ref());
         let objects = self.kube.all().map(|object| (SealedOwner::Kube(object.key()), &object.body));
-        vms.chain(secrets).chain(objects).chain(issuer.map(|issuer| (SealedOwner::Authority, &issuer.key)))
+        let passwords = self.accounts.iter().filter_map(|(name, account)| {
+            Some((SealedOwner::Account(name.clone()), &account.logins.password.as_ref()?.secrets))
+        });
+        vms.chain(secrets)
+            .chain(objects)
+            .chain(passwords)
+            .chain(issuer.map(|issuer| (SealedOwner::Authority, &issuer.key)))
     }
 }

@@ -101,6 +101,9 @@ pub(super) fn delete(
     if let Some(peer) = cluster.peer_with_password(project, name) {
         return Err(super::network_object::refused("secret", format!("it has the password of the BGP peer {peer}")));
     }
+    if let Some(user) = cluster.setting_with_secret(project, name) {
+        return Err(super::settings::refused(format!("{user} needs secret {name}")));
+    }
     if let Some(before) = cluster.secrets.remove(&(project.clone(), name.clone())) {
         let revision = cluster.next_revision();
         changes.push(Change { revision, object: ObjectVersions::Secret { before: Some(before), after: None } });

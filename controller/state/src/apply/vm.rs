@@ -223,6 +223,25 @@ fn resized_resources(cluster: &Cluster, vm: &Vm, current: &Assignment, to: &VmSp
     }
 }
 
+pub(super) fn set_notes(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    uid: VmUid,
+    notes: &str,
+    expect: Precondition,
+) -> Result<Outcome, Rejection> {
+    let current = find_undeleted_vm(cluster, uid, expect)?;
+    let mut vm = Vm::clone(&current);
+    vm.meta.annotations.remove(Meta::NOTES_ANNOTATION);
+    if !notes.is_empty() {
+        vm.meta.annotations.insert(Meta::NOTES_ANNOTATION.into(), notes.into());
+    }
+    if vm.meta.annotations != current.meta.annotations {
+        cluster.put_vm(changes, |_| vm);
+    }
+    Ok(Outcome::Vm(uid))
+}
+
 /// Labels are not part of the spec: the generation does not change, and the running VM is not affected.
 pub(super) fn set_labels(
     cluster: &mut Cluster,

@@ -24,7 +24,7 @@ pub(super) fn open(
     actor: &Actor,
     new: &NewSession,
 ) -> Result<Outcome, Rejection> {
-    let NewSession { uid, name, secret_hash, expires_at, proof, address, browser } = new;
+    let NewSession { uid, name, secret_hash, expires_at, proof, address, browser, confirmation } = new;
     let account = actor.name.parse::<Name>().ok().filter(|_| actor.role == ActorRole::Operator);
     let account = account.ok_or_else(|| refused("only accounts have sessions"))?;
     let is_repeated = cluster
@@ -33,7 +33,22 @@ pub(super) fn open(
     if is_repeated {
         return Ok(Outcome::Done);
     }
+    let used = super::login::after_use(cluster, &account, proof);
     let (method, api_token, link) = match proof {
+        LoginProof::Password { .. } | LoginProof::Passkey { .. } if used.is_none() => {
+            return Err(refused("it was used before, or has changed"));
+        }
+        LoginProof::Password { .. } => (LoginMethod::Password, None, None),
+        LoginProof::Passkey { .. } => (LoginMethod::Passkey, None, None),
+        LoginProof::Invitation { name, secret_hash } => {
+            if cluster.valid_token(name, secret_hash, at)?.purpose.invited_account() != Some(&account) {
+                return Err(refused("it is no invitation of this account"));
+            }
+            // Nobody could invite the only administrator again who closes the page before setting a password.
+            let is_still_needed = cluster.accounts.get(&account).is_some_and(|own| own.logins.count() == 0)
+                && super::account::check_admin_remains(cluster, &account).is_err();
+            (LoginMethod::Invitation, None, (!is_still_needed).then_some(name))
+        }
         LoginProof::SingleSignOn => {
             check_account_exists(cluster, &account)?;
             (LoginMethod::SingleSignOn, None, None)
@@ -52,9 +67,15 @@ pub(super) fn open(
         Some(parent) => parent_expiry(cluster, parent, &account)?.min(*expires_at),
         None => *expires_at,
     };
-    let session = WebSession { account, method, api_token, address: address.clone(), browser: browser.clone() };
+    // An API token would outlive itself in the credentials that it creates.
+    let confirmation = confirmation.filter(|_| api_token.is_none());
+    let session =
+        WebSession { account, method, api_token, address: address.clone(), browser: browser.clone(), confirmation };
     let token = NewToken { uid: *uid, name, hash: *secret_hash, expires_at, purpose: &TokenPurpose::Session(session) };
     store_token(cluster, changes, at, &token)?;
+    if let Some(account) = used {
+        cluster.put_account(changes, account);
+    }
     if let Some(link) = link {
         cluster.remove_token(changes, link);
     }

@@ -14,9 +14,11 @@ mod network;
 mod pool_images;
 mod rbd;
 pub(super) mod samples;
+mod settings;
 mod storage;
 mod templates;
 mod time;
+mod time_zones;
 mod updates;
 mod web_sessions;
 

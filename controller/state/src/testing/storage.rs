@@ -7,7 +7,7 @@ use berth_model::storage::{
     PoolOnHost, PoolSpec, Provenance, Retention, SnapshotConsistency,
 };
 use berth_model::testing::{MachineShape, digest, empty_volume_spec, host_uid, name, volume_uid};
-use berth_model::{Bytes, Millis, Name, Uid, VolumeUid};
+use berth_model::{Bytes, Millis, Name, TimeZone, Uid, VolumeUid};
 
 use super::World;
 use crate::storage::{BackupCommand, NewObject, SnapshotSource, StorageCommand, VolumeContent};
@@ -51,6 +51,7 @@ pub fn daily_schedule() -> BackupSchedule {
         saves_state: true,
         every: BackupSchedule::DAY,
         at: Millis(0),
+        time_zone: TimeZone::UTC,
         retention: Retention { last: 2, ..Retention::default() },
         verify_every: None,
         max_running: 4,

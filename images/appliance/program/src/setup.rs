@@ -144,6 +144,9 @@ fn join(program: &str, name: &str, token: &str, controllers: &[String]) -> Resul
 struct NewToken {
     token: String,
     command: String,
+    /// Only for an invitation.
+    #[serde(default)]
+    link: String,
 }
 
 /// Runs `berth` as the operator of this configuration.
@@ -155,7 +158,7 @@ fn berth(config: &str, words: &[&str]) -> Result<String> {
 /// Creates a token for this host. Returns it with the addresses of the controllers.
 fn create_host_token(config: &str, name: &str) -> Result<(String, Vec<String>)> {
     let text = berth(config, &["host", "add", name])?;
-    let NewToken { token, command } = serde_json::from_str(&text).context("cannot read the new token")?;
+    let NewToken { token, command, .. } = serde_json::from_str(&text).context("cannot read the new token")?;
     Ok((token, controllers_of(&command)))
 }
 
@@ -173,8 +176,8 @@ fn invite_operator() -> Result<()> {
     }
     let lifetime = format!("{}s", status::INVITATION_LIFETIME.as_secs());
     let text = berth(OPERATOR_CONFIG, &["account", "invite", "admin", "--valid-for", &lifetime])?;
-    let NewToken { command, .. } = serde_json::from_str(&text).context("cannot read the invitation")?;
-    status::set_invitation(&command)
+    let NewToken { command, link, .. } = serde_json::from_str(&text).context("cannot read the invitation")?;
+    status::set_invitation(&format!("in a browser\n{link}\n\nor with the command line\n{command}"))
 }
 
 /// The address from which this machine reaches others. On a network without a default route, its first address.

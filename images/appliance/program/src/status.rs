@@ -22,8 +22,8 @@ pub(crate) const INVITATION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 6
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Shows how the first operator logs in, as long as the invitation is valid.
-pub(crate) fn set_invitation(command: &str) -> Result<()> {
-    Ok(berth_pki::write_private(Path::new(INVITATION_FILE), command.as_bytes())?)
+pub(crate) fn set_invitation(text: &str) -> Result<()> {
+    Ok(berth_pki::write_private(Path::new(INVITATION_FILE), text.as_bytes())?)
 }
 
 fn is_invitation_valid() -> bool {
@@ -94,7 +94,7 @@ fn page(facts: &Facts) -> String {
         row(daemon, state);
     }
     if !address.is_empty() && daemons.iter().any(|(daemon, _)| *daemon == "berth-controller") {
-        row("Web console", &format!("https://{}  (log in with 'berth web')", with_port(address, API_PORT)));
+        row("Web console", &format!("https://{}", with_port(address, API_PORT)));
     }
     if !mirror.is_empty() {
         row("Mirror", mirror);
@@ -106,7 +106,7 @@ fn page(facts: &Facts) -> String {
         let _ = writeln!(text, "\n{problem}");
     }
     if !invitation.is_empty() {
-        let _ = writeln!(text, "\nTo manage this cluster, run this on your own machine within a day:\n\n{invitation}");
+        let _ = writeln!(text, "\nTo manage this cluster, log in from your own machine within a day:\n\n{invitation}");
     }
     text
 }

@@ -1,9 +1,9 @@
 //! Encrypted pools, and pools that another cluster reads or takes over.
 
 use berth_backup::{Key, SuspectChunks};
-use berth_model::Timestamp;
 use berth_model::session::UserData;
 use berth_model::storage::{BackupDescription, Retention, StatePart};
+use berth_model::{TimeZone, Timestamp};
 
 use super::*;
 
@@ -145,7 +145,9 @@ fn only_complete_states_are_listed_and_kept() {
     for (time, index) in [(1, 0), (1, 1), (2, 0), (2, 1), (3, 0), (4, 0), (4, 1), (5, 0)] {
         let retention = (index == 1).then(|| Retention { last: 2, ..Retention::default() });
         let (saved_at, data) = (Timestamp::from_millis(time), UserData(format!("{time}{index}").into()));
-        repository.save_state(&StatePart { series: "s".into(), saved_at, index, data, retention }).unwrap();
+        repository
+            .save_state(&StatePart { series: "s".into(), saved_at, index, data, retention, time_zone: TimeZone::UTC })
+            .unwrap();
     }
     let mut all = Vec::new();
     for state in repository.states().unwrap() {

@@ -185,6 +185,7 @@ fn create_schedule(spec: ScheduleSpec) -> Command {
         .flag("cluster-state", spec.cluster_state)
         .option("every", spec.every)
         .option("at", spec.at)
+        .each("time-zone", spec.time_zone)
         .each("keep-last", if_set(spec.keep_last))
         .each("keep-daily", if_set(spec.keep_daily))
         .each("keep-weekly", if_set(spec.keep_weekly))

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use berth_model::Bytes;
 use berth_model::placement::Selector;
 use berth_model::storage::BackupSchedule;
+use berth_model::{Bytes, TimeZone};
 use berth_proto::v1;
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +32,9 @@ pub struct ScheduleSpec {
     pub every: Interval,
     #[serde(default)]
     pub at: TimeOfDay,
+    /// Missing means UTC.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
     #[serde(default)]
     pub keep_last: u32,
     #[serde(default)]
@@ -81,6 +84,7 @@ impl From<ScheduleSpec> for v1::BackupSchedule {
             cluster_state,
             every,
             at,
+            time_zone,
             keep_last: last,
             keep_daily: daily,
             keep_weekly: weekly,
@@ -96,6 +100,8 @@ impl From<ScheduleSpec> for v1::BackupSchedule {
             cluster_state,
             every_ms: every.0,
             at_ms: at.0,
+            // An empty one would keep the stored zone.
+            time_zone: time_zone.filter(|name| !name.is_empty()).unwrap_or_else(|| TimeZone::UTC.to_string()),
             retention: Some(v1::BackupRetention { last, daily, weekly, monthly }),
             verify_every_ms: verify_every.map_or(0, |interval| interval.0),
             max_running,
@@ -113,6 +119,7 @@ impl From<v1::BackupSchedule> for ScheduleSpec {
             cluster_state,
             every_ms,
             at_ms,
+            time_zone,
             retention,
             verify_every_ms,
             max_running,
@@ -120,6 +127,8 @@ impl From<v1::BackupSchedule> for ScheduleSpec {
         } = wire;
         let v1::BackupRetention { last, daily, weekly, monthly } = retention.unwrap_or_default();
         let [every, verify_every] = [every_ms, verify_every_ms].map(|millis| (millis > 0).then_some(Interval(millis)));
+        // The cluster may know more zones than this program.
+        let time_zone = time_zone.parse::<TimeZone>().map_or(time_zone, |zone| zone.name);
         Self {
             name,
             selector,
@@ -127,6 +136,7 @@ impl From<v1::BackupSchedule> for ScheduleSpec {
             cluster_state,
             every: every.unwrap_or_default(),
             at: TimeOfDay(at_ms),
+            time_zone: Some(time_zone).filter(|name| !name.is_empty()),
             keep_last: last,
             keep_daily: daily,
             keep_weekly: weekly,
@@ -173,7 +183,7 @@ impl FromStr for TimeOfDay {
     fn from_str(text: &str) -> Result<Self, String> {
         match text.trim().split_once(':').map(|(hour, minute)| (hour.parse::<u64>(), minute.parse::<u64>())) {
             Some((Ok(hour @ 0..24), Ok(minute @ 0..60))) => Ok(Self((hour * 60 + minute) * MINUTE)),
-            _ => Err(format!("{text:?} is not a time from 00:00 to 23:59, in UTC")),
+            _ => Err(format!("{text:?} is not a time from 00:00 to 23:59")),
         }
     }
 }
@@ -214,6 +224,16 @@ mod tests {
         assert_eq!("2:30".parse::<TimeOfDay>().unwrap().to_string(), "02:30");
         for text in ["1M", "24", "0h", "1.5h", "24:00", "2:30pm", "99999999999999999d"] {
             assert!(text.parse::<Interval>().is_err() && text.parse::<TimeOfDay>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn utc_is_sent_but_not_shown() {
+        for (written, shown) in [(None, None), (Some("utc"), None), (Some("asia/tokyo"), Some("Asia/Tokyo"))] {
+            let mut spec = ScheduleSpec { time_zone: written.map(String::from), ..ScheduleSpec::default() };
+            spec.normalise();
+            assert_eq!(spec.time_zone.as_deref(), shown);
+            assert_eq!(v1::BackupSchedule::from(spec).time_zone, shown.unwrap_or("UTC"));
         }
     }
 }

@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
 #![expect(clippy::print_stdout, reason = "the test runner shows the progress")]
 
+mod browser;
 mod bundle;
 mod ceph;
 mod cluster;

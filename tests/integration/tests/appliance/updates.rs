@@ -8,7 +8,7 @@ use std::process::Command;
 
 use crate::machine::{Machine, Process};
 use crate::site::{Site, nic};
-use crate::{built, output, partition_offset, wait_until};
+use crate::{browser, built, output, partition_offset, wait_until};
 
 const ANSWERS: &str =
     "disk = 'auto'\nrole = 'both'\nname = 'm1'\nnetwork.address = '10.0.0.1/24'\ncluster.new = true\n";
@@ -63,6 +63,8 @@ fn machine_survives_power_cuts_and_bad_updates() {
     machine.wait_for_console("joining");
     wait_until("the controller runs", || TcpStream::connect("10.0.0.1:7440").is_ok());
     machine.power_cycle();
+    machine.wait_for_console("in a browser");
+    browser::link_admits_an_administrator(&site, machine.wait_for_console("or with").trim());
     machine.wait_for_console("berth login");
     output(&mut site.berth(&format!("login {}", machine.wait_for_console("\n"))));
     site.wait_for("host list", "Alive", 1);

@@ -107,6 +107,18 @@ async fn single_sign_on_requires_an_account() {
     let callback = visit_provider(&provider, &c1, "cy", secret(3)).await;
     assert_eq!(c1.log_in(secret(3), callback).await.err().unwrap(), "BE-4010");
 
+    // The settings of the cluster replace those of the files, and make the account.
+    let (issuer, ca) = (provider.issuer(), provider.ca_certificate_path().display().to_string());
+    let set =
+        format!("sso set --issuer {issuer} --ca-file {ca} --client-id berth --scope openid --role *=viewer@default");
+    admin.run_ok(&set.split(' ').collect::<Vec<_>>()).await;
+    let callback = visit_provider(&provider, &c1, "cy", secret(4)).await;
+    assert_eq!(c1.log_in(secret(4), callback).await.unwrap().who().await.unwrap(), "operator/cy");
+    let callback = visit_provider(&provider, &c1, "bo", secret(5)).await;
+    assert_eq!(c1.log_in(secret(5), callback).await.err().unwrap(), "BE-4010", "that account was made by hand");
+    admin.run_ok(&["sso", "remove"]).await;
+    world.wait_until_synced().await;
+
     // After a revocation, the user can log in again, now without the CA's hash, until the account is deleted.
     admin.run_ok(&["auth", "revoke", "operator/bo"]).await;
     wait_until("the user's certificate is revoked", DOMAIN_CHANGE_TIMEOUT, async || check_logged_out(&bo).await).await;

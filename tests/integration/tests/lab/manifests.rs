@@ -86,10 +86,7 @@ spec:
     let file = write("shop.yaml", shop);
     assert_eq!(outcomes(&cli.run_json(&["apply", "-f", &file, "--dry-run"]).await), ["created"; 5]);
     assert_eq!(outcomes(&cli.run_json(&["apply", "-f", &file]).await), ["created"; 5]);
-    assert_eq!(
-        outcomes(&cli.run_json(&["apply", "-f", &file]).await),
-        ["unchanged", "updated", "unchanged", "unchanged", "unchanged"]
-    );
+    assert_eq!(outcomes(&cli.run_json(&["apply", "-f", &file]).await), ["unchanged"; 5]);
     let shown = cli.run_json(&["vm", "show", "web-1", "--project", "shop"]).await;
     let addresses = shown["status"]["addresses"].as_array().unwrap();
     assert!(addresses.iter().any(|address| address["address"] == "10.77.0.9"), "{shown:#}");

@@ -27,11 +27,13 @@ const FAULTS: [(FaultKind, u64); 10] = [
 
 /// What only some sites have, because it costs time.
 #[derive(Clone, Copy, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "a site has each or not")]
 pub(crate) struct Equipment {
     pub(crate) has_ceph: bool,
     /// The VMs have NICs, and are the endpoints of a load balancer.
     pub(crate) has_balancer: bool,
     pub(crate) has_guest_cluster: bool,
+    pub(crate) has_receiver: bool,
 }
 
 pub(super) fn plan(seed: u64) -> Plan {
@@ -48,8 +50,12 @@ pub(super) fn plan(seed: u64) -> Plan {
     let settings =
         FailoverSettings { mode: FailoverMode::Lease, lease: Millis::seconds(12), ..FailoverSettings::default() };
     let has_balancer = rng.chance(30);
-    let equipment =
-        Equipment { has_ceph: rng.chance(30), has_balancer, has_guest_cluster: has_balancer && rng.chance(50) };
+    let equipment = Equipment {
+        has_ceph: rng.chance(30),
+        has_balancer,
+        has_guest_cluster: has_balancer && rng.chance(50),
+        has_receiver: seed.is_multiple_of(4),
+    };
     let setup = Setup {
         settings,
         vms,

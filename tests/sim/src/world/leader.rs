@@ -127,6 +127,9 @@ impl World {
         if let Some(port) = self.site.kubeadm.clone() {
             duties.push(AnyDuty::new(GuestClusters::new(port)));
         }
+        if let Some(server) = self.site.mail_server.clone() {
+            duties.push(AnyDuty::new(leader::Notifier::new(server)));
+        }
         member.leader_term = Some(LeaderTerm {
             id,
             started_at: self.now,

@@ -5,6 +5,7 @@ mod bugs;
 mod ceph;
 mod checks;
 mod guest_cluster;
+mod inbox;
 mod meetings;
 mod operator;
 mod trials;
@@ -19,7 +20,7 @@ use berth_model::network::{LoadBalancerSpec, NetworkObjectSpec};
 use berth_model::placement::Selector;
 use berth_model::storage::{BackupSchedule, Retention};
 use berth_model::update::{ChannelIndex, Release, RolloutState, UpdateFile, UpdateSpec};
-use berth_model::{HostUid, Millis, Name, Timestamp, Uid};
+use berth_model::{HostUid, Millis, Name, TimeZone, Timestamp, Uid};
 use berth_state::storage::BackupCommand;
 use berth_state::testing::network::{balancer, create_object, pool as address_pool};
 use berth_state::updates::{RolloutAction, UpdateCommand};
@@ -43,6 +44,7 @@ pub(super) struct Site {
     stage: Stage,
     /// Present if the site has a guest cluster.
     pub(super) kubeadm: Option<Arc<Port>>,
+    pub(super) mail_server: Option<Arc<inbox::Server>>,
     /// Hosts whose machine is shutting down.
     pub(super) leaving_hosts: BTreeSet<usize>,
     /// Hosts that have shut their guests down, and go off next.
@@ -96,6 +98,9 @@ impl World {
         if self.settings.equipment().has_guest_cluster {
             self.site.kubeadm = Some(Arc::new(Port::new(self.side_rng.fork())));
         }
+        if self.settings.equipment().has_receiver {
+            self.site.mail_server = Some(Arc::new(inbox::Server::new(self.side_rng.fork())));
+        }
         let published_at = Timestamp::from_millis(VIRTUAL_TIME_START.as_millis() - 20 * DAY);
         let file = Some(UpdateFile { name: "berth-2.update".into(), size: 1, sha256: String::new() });
         let release = Release { version: "2".into(), published_at, is_preview: false, is_withdrawn: false, file };
@@ -116,6 +121,7 @@ impl World {
             let state = self.latest_state().clone();
             self.run_nodes(&state);
             self.check_site(&state);
+            self.check_inbox();
             self.answer_evictions(&state);
             if self.clients.pending_requests == 0 {
                 self.advance_stage(&state);
@@ -160,6 +166,7 @@ impl World {
                 self.count_guest_cluster(state);
                 self.site.stage = Stage::Rest;
             }
+            Stage::Rest if state.receivers().next().is_some() => self.submit_command(inbox::remove_receiver()),
             Stage::Rest
                 if self.unsettled_reason().is_none() && state.hosts.values().all(|host| !host.spec.cordoned) =>
             {
@@ -180,6 +187,9 @@ impl World {
 
     fn next_setup_command(&mut self, state: &Cluster) -> Option<Body> {
         let equipment = self.settings.equipment();
+        if equipment.has_receiver && state.receivers().next().is_none() {
+            return Some(inbox::add_receiver().into());
+        }
         let lacks = |name: &str| {
             equipment.has_balancer && state.network_objects.values().all(|object| object.meta.name.as_str() != name)
         };
@@ -219,7 +229,7 @@ impl World {
         if let Some(host) = state.hosts.values().find(|host| host.spec.cordoned) {
             return Some(format!("host {} is cordoned by {:?}", host.meta.name, host.spec.cordoned_by));
         }
-        if let Some(unready) = self.find_unready_guest_cluster(state) {
+        if let Some(unready) = self.find_unready_guest_cluster(state).or_else(|| self.find_missing_message(state)) {
             return Some(unready);
         }
         // A restored cluster only reads the pool.
@@ -252,6 +262,7 @@ fn schedule() -> BackupSchedule {
         saves_state: false,
         every: Millis::seconds(60),
         at: Millis(0),
+        time_zone: TimeZone::UTC,
         retention: Retention { last: KEPT_BACKUPS.try_into().expect("it is small"), ..Retention::default() },
         verify_every: Some(Millis::seconds(3600)),
         max_running: 4,

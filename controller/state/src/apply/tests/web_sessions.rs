@@ -34,6 +34,7 @@ fn open(world: &World, session: &str, token: Option<&str>) -> Body {
             .map_or(LoginProof::SingleSignOn, |token| LoginProof::Token { name: name(token), secret_hash: [1; 32] }),
         address: "192.0.2.1".into(),
         browser: String::new(),
+        confirmation: None,
     };
     Body::OpenSession { session: Box::new(session) }
 }

@@ -8,6 +8,7 @@ use berth_stored::{stored_enum, stored_struct};
 use super::Tags;
 use super::failover::Protection;
 use super::kube::KubeKey;
+use super::login::{Logins, SecondFactor};
 use super::meta::{Actor, ActorRole, Meta, Sealed};
 
 stored_enum! {
@@ -32,11 +33,20 @@ stored_enum! {
         #[since(3)] LoginLink { account: Name, api_token: Option<Name> },
         #[since(3)] Session(session: WebSession),
     }
-    LoginMethod = model::credential::LoginMethod { Link, SingleSignOn, ApiToken }
-    LoginProof = model::credential::LoginProof { Token { name: Name, secret_hash: [u8; 32] }, SingleSignOn }
+    LoginMethod = model::credential::LoginMethod {
+        Link, SingleSignOn, ApiToken, #[since(4)] Password, #[since(4)] Passkey, #[since(4)] Invitation,
+    }
+    LoginProof = model::credential::LoginProof {
+        Token { name: Name, secret_hash: [u8; 32] },
+        SingleSignOn,
+        #[since(4)] Password { set_at: Revision, factor: SecondFactor },
+        #[since(4)] Passkey { id: Vec<u8>, challenge: u64, credential: String },
+        #[since(4)] Invitation { name: Name, secret_hash: [u8; 32] },
+    }
     SealedOwner = model::credential::SealedOwner {
         Vm { vm: VmUid }, Secret { project: Name, name: Name }, Authority,
         #[since(2)] Kube(key: KubeKey),
+        #[since(4)] Account(name: Name),
     }
 }
 
@@ -47,7 +57,10 @@ stored_struct! {
         #[tag(1501, since = 4)] first_revision: Option<Revision>,
     }
     Grant = model::access::Grant { role: Name, project: Option<Name> }
-    Account = model::access::Account { meta: Meta, grants: Vec<Grant> }
+    Account = model::access::Account {
+        meta: Meta, grants: Vec<Grant>;
+        #[tag(1660, since = 4)] logins: Logins,
+    }
     Role = model::access::Role { meta: Meta, rights: Vec<Right> }
     Issuer = model::credential::Issuer { certificate: String, key: Sealed }
     RevokedIdentity = model::credential::RevokedIdentity { who: Actor, from: Revision, at: Timestamp }
@@ -65,10 +78,12 @@ stored_struct! {
     AccessLogHead = model::credential::AccessLogHead { entries: u64, link: [u8; 32] }
     Token = model::credential::Token { meta: Meta, hash: [u8; 32], expires_at: Timestamp, purpose: TokenPurpose }
     WebSession = model::credential::WebSession {
-        account: Name, method: LoginMethod, api_token: Option<Name>, address: String, browser: String,
+        account: Name, method: LoginMethod, api_token: Option<Name>, address: String, browser: String;
+        #[tag(1661, since = 4)] confirmation: Option<[u8; 32]>,
     }
     NewSession = model::credential::NewSession {
         uid: Uid, name: Name, secret_hash: [u8; 32], expires_at: Timestamp, proof: LoginProof, address: String,
-        browser: String,
+        browser: String;
+        #[tag(1662, since = 4)] confirmation: Option<[u8; 32]>,
     }
 }

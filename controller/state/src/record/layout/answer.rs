@@ -80,6 +80,7 @@ stored_enum! {
         #[since(3)] GuestClusterRefused { reason: String },
         #[since(3)] UpdateRefused { reason: String },
         #[since(3)] CephRefused { reason: String },
+        #[since(4)] SettingRefused { reason: String },
     }
 }
 

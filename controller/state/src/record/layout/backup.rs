@@ -34,6 +34,7 @@ stored_enum! {
 }
 
 stored_struct! {
+    TimeZone = model::TimeZone { name: String }
     Retention = model::storage::Retention { last: u32, daily: u32, weekly: u32, monthly: u32 }
     BackupSchedule = model::storage::BackupSchedule {
         vms: Option<Selector>,
@@ -44,7 +45,8 @@ stored_struct! {
         retention: Retention,
         verify_every: Option<Millis>,
         max_running: u32,
-        bandwidth: Option<Bytes>,
+        bandwidth: Option<Bytes>;
+        #[tag(1670, since = 4)] time_zone: TimeZone,
     }
     PoolBackups = model::storage::PoolBackups {
         access: PoolAccess,

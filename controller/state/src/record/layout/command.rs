@@ -24,11 +24,13 @@ use super::failover::FailoverCommand;
 use super::guest_cluster::GuestClusterCommand;
 use super::host::{HostFacts, HostPatch, Liveness, Report};
 use super::kube::KubeCommand;
+use super::login::LoginCommand;
 use super::meta::{Actor, LabelChanges, Precondition, Sealed};
 use super::migration::MigrationCommand;
 use super::mobility::VmMobility;
 use super::network::{NetworkCommand, NewNetwork};
 use super::placement::MoveProposal;
+use super::settings::SettingsCommand;
 use super::storage::StorageCommand;
 use super::update::UpdateCommand;
 use super::vm::{NicSpec, VmSpec};
@@ -140,6 +142,9 @@ stored_enum! {
         #[since(3)] Update(command: Box<UpdateCommand>),
         #[since(3)] Ceph(command: Box<CephCommand>),
         #[since(4)] CheckTime { now: Timestamp, is_steady: bool },
+        #[since(4)] Login(command: Box<LoginCommand>),
+        #[since(4)] Settings(command: Box<SettingsCommand>),
+        #[since(4)] SetNotes { vm: VmUid, notes: String, expect: Precondition },
     }
 }
 

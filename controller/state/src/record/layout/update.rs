@@ -6,6 +6,7 @@ use berth_stored::layout::mobility::CpuFeatures;
 use berth_stored::{stored_enum, stored_struct};
 
 use super::Tags;
+use super::backup::TimeZone;
 use super::meta::{Meta, Precondition};
 
 stored_enum! {
@@ -40,7 +41,10 @@ stored_enum! {
 }
 
 stored_struct! {
-    MaintenanceWindow = model::MaintenanceWindow { days: u32, opens: u32, closes: u32 }
+    MaintenanceWindow = model::MaintenanceWindow {
+        days: u32, opens: u32, closes: u32;
+        #[tag(1671, since = 4)] time_zone: TimeZone,
+    }
     UpdateFile = model::UpdateFile { name: String, size: u64, sha256: String }
     Release = model::Release {
         version: String,

@@ -18,7 +18,16 @@ fn web_session_golden_bytes() {
     let purpose = TokenPurpose::LoginLink { account: name(&operator_actor().name), api_token: None };
     let open = |proof| {
         let (address, browser) = ("192.0.2.1".into(), "Firefox on Linux".into());
-        let session = NewSession { uid, name: name("web"), secret_hash: [2; 32], expires_at, proof, address, browser };
+        let session = NewSession {
+            uid,
+            name: name("web"),
+            secret_hash: [2; 32],
+            expires_at,
+            proof,
+            address,
+            browser,
+            confirmation: None,
+        };
         Body::OpenSession { session: Box::new(session) }
     };
     let (mut world, mut written) = (World::new(), Vec::new());

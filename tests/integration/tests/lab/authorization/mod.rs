@@ -146,7 +146,8 @@ async fn roles_allow_only_the_listed_methods() {
         for (method, subject, request) in method_cases(project, "token", &jobs) {
             let answer = call_for_first_message(&by_token, method, request).await;
             let is_denied = answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied);
-            if is_denied == subject.allows_role("admin", project == "own") {
+            let creates_credential = ["SessionService/SetPassword", "SessionService/AddPasskey"].contains(&method);
+            if is_denied == (subject.allows_role("admin", project == "own") && !creates_credential) {
                 wrong.push(format!("{method} by a token in {project}: {answer:?}"));
             }
         }

@@ -92,7 +92,7 @@ impl Page {
     }
 
     pub(crate) async fn log_in(&self, secret: String, proof: Proof) -> Result<Self, String> {
-        let request = v1::OpenSessionRequest { secret, proof: Some(proof) };
+        let request = v1::OpenSessionRequest { secret, proof: Some(proof), confirmation: String::new() };
         let opened: v1::OpenSessionResponse = self.call("LoginService/OpenSession", &request).await?;
         Ok(Self { token: opened.token, ..self.clone() })
     }

@@ -1,6 +1,7 @@
 //! What controllers do for the web console: logins, sessions, and the guards around them.
 
 pub(crate) mod client;
+mod passwords;
 
 use berth_integration::{Cli, World, request, wait_until};
 use berth_pki::Role;
@@ -93,6 +94,31 @@ async fn session_serves_only_the_console_of_its_cluster() {
     let token = v1::CreateTokenRequest::default();
     assert_eq!(page.call::<()>("CredentialService/CreateToken", &token).await.unwrap_err(), "BE-4003");
     assert_eq!(page.log_in(secret(2), Proof::ApiToken(page.token.clone())).await.err().unwrap(), "BE-4006");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn manifests_have_only_the_rights_of_their_session() {
+    let world = World::up_with_empty_machines(1, 0, 0).await;
+    let (anonymous, bo) = (Page::of(&world, "c1"), create_accounts(&world, "admin@default").await);
+    let member = anonymous.log_in(secret(1), new_link(&bo).await).await.unwrap();
+    let admin = anonymous.log_in(secret(2), new_link(&world.cli()).await).await.unwrap();
+    let apply = async |page: &Page, fields: &str, dry_run| -> v1::ManifestsAnswer {
+        let text = format!("{{ apiVersion: berth/v1, metadata: {{ name: cluster }}, {fields} }}");
+        let request = v1::ApplyManifestsRequest { text, dry_run, ..Default::default() };
+        page.call("ManifestService/ApplyManifests", &request).await.unwrap()
+    };
+    let provider = "kind: SingleSignOn, spec: { issuer: 'https://127.0.0.1', clientId: berth, roles: [ops=viewer] }";
+    for (page, fields, code) in [(&member, "kind: Project", "BE-4005"), (&admin, provider, "BE-4003")] {
+        let answer = apply(page, fields, false).await;
+        assert!(answer.failed && answer.messages.contains(code), "{answer:?}");
+    }
+    for (dry_run, verb) in [(true, "would create"), (false, "created"), (false, "unchanged")] {
+        let answer = apply(&member, "kind: Network, spec: { v4: 10.9.0.0/24 }", dry_run).await;
+        assert_eq!(answer.output, format!("{verb} Network default/cluster\n"), "{answer:?}");
+    }
+    let request = v1::RenderManifestsRequest { project: "default".into(), kind: String::new() };
+    let exported: v1::ManifestsAnswer = member.call("ManifestService/RenderManifests", &request).await.unwrap();
+    assert!(!exported.failed && exported.output.contains("10.9.0.0/24"), "{exported:?}");
 }
 
 /// The next bytes from the guest, or the error.

@@ -77,7 +77,14 @@ pub(crate) fn cluster_with_all_objects() -> Cluster {
     let [actor, ..] = every_actor();
     cluster.idempotency_cache.insert(request_id(), actor, [7; 32], every_answer().remove(0), NOW);
     cluster.put_project(changes, project());
-    cluster.put_account(changes, Account { meta: testing::meta(vm_uid(10).0, "bo"), grants: grants() });
+    cluster.put_account(
+        changes,
+        Account {
+            meta: testing::meta(vm_uid(10).0, "bo"),
+            grants: grants(),
+            logins: berth_model::login::Logins::default(),
+        },
+    );
     cluster.put_role(changes, Role { meta: testing::meta(vm_uid(11).0, "all"), rights: every_right() });
     let (role, joiner) = (ActorRole::Host, Some(name("h1")));
     for (object_name, purpose) in [
