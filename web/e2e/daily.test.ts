@@ -1,9 +1,11 @@
 // The daily work that simulated hosts allow. `journey.soak.ts` does the rest with a real guest.
+import { readFileSync } from "node:fs";
+
 import type { Browser, Page } from "playwright-core";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 
 import { EvictionStrategy } from "../src/gen/berth/v1/mobility_pb";
-import { Operator } from "../src/gen/berth/v1/rules_pb";
+import { CpuShape, Operator } from "../src/gen/berth/v1/rules_pb";
 import { VmPhase, VmService } from "../src/gen/berth/v1/vm_pb";
 import { button, confirm, deleteShownVm, field, follow, vmTable } from "./support/actions";
 import { launch, logIn } from "./support/browser";
@@ -53,6 +55,39 @@ test("the form shows where a VM would run, and creates it", async () => {
     .toMatchObject({ spec: { memoryBytes: 3n << 30n }, status: { phase: VmPhase.RUNNING, hostName: hostName(1) } });
 });
 
+test("a change of hardware offers the restart that it needs", async () => {
+  const spec = { ...PLAIN_VM, tuning: { maxCpus: 4 } };
+  await cluster.api.call(VmService.method.createVm, { project, name: "refit", spec });
+  await follow(page, "Virtual machines");
+  await row("refit", "Running").getByRole("link", { name: "refit" }).click();
+  await follow(page, "Hardware");
+  await button(page, "Edit tuning").click();
+  await page.getByLabel("CPU topology").selectOption("A socket for each CPU");
+  await button(page, "Save").click();
+  await confirm(page, "Restart and save");
+  await expect
+    .poll(() => findVm("refit"))
+    .toMatchObject({
+      spec: { tuning: { maxCpus: 4, cpuShape: CpuShape.SOCKETS } },
+      status: { phase: VmPhase.RUNNING },
+    });
+});
+
+test("a descriptor is read as the command line reads it", async () => {
+  const descriptor = readFileSync(new URL("../../lib/interchange/tests/samples/vmware.ovf", import.meta.url));
+  const files = Object.entries({ "mail.ovf": descriptor, "Mail Server.vmdk": Buffer.from("data") });
+  await follow(page, "Virtual machines");
+  await follow(page, "Import");
+  await page
+    .getByLabel("File", { exact: true })
+    .setInputFiles(files.map(([name, buffer]) => ({ name, buffer, mimeType: "application/octet-stream" })));
+  const values = await Promise.all(["Name", "CPUs", "Memory"].map((name) => field(page, name).inputValue()));
+  expect(values).toEqual(["mail-server", "4", "512MiB"]);
+  expect(await page.locator("main").innerText()).toMatch(
+    /Windows, UEFI with Secure Boot, TPM.*Server.vmdk, 1 MiB, SATA.*Blank, 2 GiB, SATA.*e1000e.*R&D "lab".*Sound card/s,
+  );
+});
+
 test("an action on a search reaches only the chosen VMs", async () => {
   await follow(page, "Virtual machines");
   await row(vmName(0), "Running").waitFor();
@@ -87,6 +122,15 @@ test("a VM is deleted only after its name was typed", async () => {
   await expect.poll(() => findVm("doomed")).toBeUndefined();
   await row(vmName(0), "Running").waitFor();
   await vmTable(page).getByRole("link", { name: "doomed" }).waitFor({ state: "detached" });
+});
+
+test("a manifest is applied after its differences were shown", async () => {
+  await follow(page, "Manifests");
+  await field(page, "Text").fill("{ apiVersion: berth/v1, kind: Secret, metadata: { name: pasted }, data: a }");
+  await button(page, "Show differences").click();
+  await page.getByText(`would create Secret ${project}/pasted`).waitFor();
+  await confirm(page, "Apply");
+  await page.getByText(`created Secret ${project}/pasted`).waitFor();
 });
 
 test("a drain shows its plan, and follows it", async () => {

@@ -22,11 +22,13 @@ const FORMS: [string, string, Record<string, string>?][] = [
   ["/projects/extra", "Grant role", { Account: "auditor" }],
   ["/projects/extra", "auditor > Revoke…"],
   ["/projects", "extra > Delete…", { "Type “extra” to confirm": "extra" }],
-  ["/accounts", "Create account", { Name: "extra" }],
+  ["/accounts", "Create account", { Name: "extra", "Invite a person with a link": "off" }],
+  ["/accounts", "extra > Revoke credentials…", { "Type “extra” to confirm": "extra" }],
   ["/accounts", "extra > Change roles…", { Role: "operator" }],
   ["/accounts", "extra > Delete…", { "Type “extra” to confirm": "extra" }],
   ["/accounts/roles", "on-call > Change…"],
   ["/accounts/roles", "on-call > Delete…"],
+  ["/problems/silences", "Create silence", { Object: "extra" }],
   ["/secrets", "Create secret", { Name: "extra", Data: "one" }],
   ["/secrets", "extra > Replace data…", { Data: "two" }],
   ["/secrets", "extra > Delete…"],
@@ -66,6 +68,10 @@ const FORMS: [string, string, Record<string, string>?][] = [
   ["/migrations/budgets", "Create budget", { Name: "extra" }],
   ["/migrations/budgets", "extra > Change…", { "Number or percentage": "25%" }],
   ["/migrations/budgets", "extra > Delete…"],
+  ["/migrations/policies", "Create policy", { Name: "extra", "VMs with": "app=db", Streams: "4" }],
+  ["/migrations/policies", "extra > Change…", { "Longest pause in ms": "100" }],
+  ["/migrations/policies", "extra > Delete…"],
+  ["/controllers", "Back up the state"],
   ["/migrations/rebalancing", "Change", { "At once for each host": "3" }],
   ["/failover", "Configure", { "Lease in seconds": "40" }],
   ["/updates", "Configure", { "Maintenance window": "Sat 22:00-04:00" }],
@@ -155,6 +161,7 @@ test.each(FORMS)("%s: %s", async (path, opener, fields = {}) => {
   for (const [label, value] of Object.entries(fields)) {
     const field = dialog.getByLabel(label, { exact: true }).and(page.locator("input, select, textarea")).first();
     if (await field.evaluate(({ tagName }) => tagName === "SELECT")) await field.selectOption(value);
+    else if ((await field.getAttribute("type")) === "checkbox") await field.setChecked(value === "on");
     else await field.fill(value);
   }
   await dialog.locator("[type=submit]").click();

@@ -1,21 +1,25 @@
 // The life of one real guest, from the upload of its image to its deletion, with nothing but the console.
 // Each test continues where the one before has ended.
-import { statSync } from "node:fs";
+import { execFileSync } from "node:child_process";
+import { mkdirSync, mkdtempSync, rmSync, statSync } from "node:fs";
+import { join } from "node:path";
 
 import type { Browser, Page } from "playwright-core";
-import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, beforeEach, expect, test, vi } from "vitest";
 
 import { CHUNK_BYTES } from "../src/pages/images/transfer";
 import { button, confirm, deleteShownVm, field, follow } from "./support/actions";
 import { findings } from "./support/audit";
 import { launch, logIn } from "./support/browser";
 import { type Lab, startLab, tinyImage } from "./support/lab";
+import { installerCd, packOva } from "./support/media";
 import { visit } from "./support/tour";
 
 const VM = "web-1";
 /** A guest is emulated, and may share its CPU. */
 const SLOW = { timeout: 180_000 };
 
+let dir: string;
 let lab: Lab;
 let browser: Browser;
 let page: Page;
@@ -23,7 +27,12 @@ let problems: string[];
 let hasFailed = false;
 
 beforeAll(async () => {
-  [lab, browser] = await Promise.all([startLab(), launch()]);
+  dir = mkdtempSync("/var/tmp/berth-web-files-");
+  lab = await startLab();
+  // Chromium drops its requests when the machine gets an address, as the lab's links do in their first seconds.
+  const unsettled = () => execFileSync("ip", ["-6", "-o", "address", "show", "tentative"], { encoding: "utf8" });
+  await vi.waitUntil(() => unsettled() === "", SLOW);
+  browser = await launch();
   const link = (await lab.berth("web", "--print")).trim();
   ({ page, problems } = await logIn(browser, link, { permissions: ["clipboard-read", "clipboard-write"] }));
   page.setDefaultTimeout(SLOW.timeout);
@@ -42,6 +51,7 @@ afterEach(() => expect(problems.splice(0)).toEqual([]));
 afterAll(async () => {
   await browser?.close();
   await lab?.stop();
+  rmSync(dir, { recursive: true, force: true });
 });
 
 /** What the cluster says, whatever the page shows. */
@@ -118,7 +128,6 @@ test("a new VM boots, and its output stays text", async () => {
   await field(page, "Name").fill(VM);
   await field(page, "CPUs").fill("1");
   await field(page, "Memory").fill("256MiB");
-  await page.getByText("Choose the performance Standard").waitFor();
   await page.getByRole("radio", { name: /Standard/ }).check();
   await page.getByRole("combobox", { name: "Network" }).selectOption({ label: "None" });
   await button(page, "Create VM").click();
@@ -214,4 +223,97 @@ test("a snapshot becomes an image", async () => {
 test("the VM is deleted", async () => {
   await deleteShownVm(page, VM);
   await expect.poll(() => lab.berth("vm", "list", "-o", "json"), SLOW).not.toContain(VM);
+});
+
+test("a VM is installed from a CD onto a blank disk", async () => {
+  await visit(page, "/vms/new");
+  await field(page, "Name").fill("installed");
+  await page.getByRole("radio", { name: "Install from a CD" }).check();
+  await button(page, "Upload an ISO file").click();
+  await page
+    .getByRole("dialog")
+    .getByLabel("File")
+    .setInputFiles({
+      name: "setup.iso",
+      mimeType: "application/octet-stream",
+      buffer: installerCd("booted from disk"),
+    });
+  await confirm(page, "Upload");
+  await field(page, "Disk size").fill("1 GB");
+  await button(page, "Create VM").click();
+  await openConsole("Serial console");
+  await expectOutput(/booted from disk/);
+  await visit(page, "/vms/default/installed");
+  await page.getByRole("link", { name: "Open the screen" }).locator("img").waitFor();
+  await lab.berth("vm", "stop", "installed", "--force");
+  await deleteShownVm(page, "installed");
+});
+
+async function importOva(path: string): Promise<void> {
+  await visit(page, "/vms");
+  await follow(page, "Import");
+  await page.getByLabel("File", { exact: true }).setInputFiles(path);
+  await button(page, "Import").click();
+}
+
+test("a damaged OVA leaves nothing behind", async () => {
+  await importOva(packOva(dir, `SHA256(boot.vmdk)= ${"0".repeat(64)}`));
+  await page.getByText(/Could not import "boot.vmdk"/).waitFor();
+  expect(await lab.berth("volume", "list")).not.toContain("shop");
+  expect(await lab.berth("image", "list")).not.toContain("disk-");
+});
+
+test("an OVA with two disks becomes a VM", async () => {
+  await importOva(packOva(dir, ""));
+  await logInToGuest();
+  await type("head -qc 11 /dev/vd? | strings", /second disk[^#]*#$/);
+  await type("echo kept-$((1+1)) > /data/note; sync; echo synced-$((1+1))", /synced-2[^#]*#$/);
+});
+
+test("exported disks have the data of the VM", async () => {
+  // A test cannot choose a folder.
+  await page.evaluate(() => Object.assign(window, { showDirectoryPicker: undefined }) && undefined);
+  await button(page, "More actions").click();
+  await page.getByRole("menuitem", { name: "Export disks" }).click();
+  const second = page.waitForEvent("download", (download) => download.suggestedFilename() === "shop-disk2.qcow2");
+  await confirm(page, "Export");
+  execFileSync("qemu-img", ["compare", await (await second).path(), join(dir, "data.vmdk")]);
+  expect(await lab.berth("snapshot", "list")).not.toContain("export-");
+});
+
+test("a scheduled backup brings a deleted VM back", async () => {
+  const dialog = page.getByRole("dialog");
+  mkdirSync(join(dir, "vault"));
+  await visit(page, "/pools");
+  await button(page, "Create pool").click();
+  await field(dialog, "Name").fill("vault");
+  await dialog.getByLabel("Kind").selectOption("backup-directory");
+  await field(dialog, "Path").fill(join(dir, "vault"));
+  await confirm(page, "Create");
+  await visit(page, "/pools/vault");
+  await button(page, "Create schedule").click();
+  await field(dialog, "Name").fill("nightly");
+  await confirm(page, "Create");
+  await visit(page, "/vms/default/shop");
+  await page.getByText("Up to date").waitFor();
+  await visit(page, "/backups/vms");
+  await page
+    .getByRole("row", { name: /shop Up to date vault.nightly/ })
+    .getByRole("link")
+    .click();
+
+  await deleteShownVm(page, "shop");
+  await expect.poll(() => lab.berth("vm", "list", "-o", "json"), SLOW).not.toContain("shop");
+  await visit(page, "/backups");
+  await button(page.getByRole("row", { name: /shop.*Ready/ }), "Actions").click();
+  await page.getByRole("menuitem", { name: "Restore" }).click();
+  expect(await dialog.getByLabel("Attach shop-disk2").isChecked()).toBe(true);
+  await confirm(page, "Restore");
+  await page
+    .getByText(/shop.* is restored/)
+    .first()
+    .waitFor();
+  await visit(page, "/vms/default/shop");
+  await logInToGuest();
+  await type("cat /data/note", /kept-2[^#]*#$/);
 });

@@ -3,7 +3,7 @@ import type { Browser, Page } from "playwright-core";
 import { afterAll, beforeAll, expect, onTestFinished, test } from "vitest";
 
 import { AccountService } from "../src/gen/berth/v1/account_pb";
-import { button, field } from "./support/actions";
+import { button, confirm, field, follow } from "./support/actions";
 import { findings } from "./support/audit";
 import { launch, openTab } from "./support/browser";
 import { type Cluster, startCluster } from "./support/cluster";
@@ -68,10 +68,30 @@ test("a refused single sign-on says why", async () => {
 
 test("an API token logs in until its session is ended", async () => {
   const page = await open("/");
+  await page.getByText("Other ways to log in").click();
   await page.getByLabel("API token").fill(await cluster.berth("token", "create", "by-token"));
-  await button(page, "Log in").click();
+  await button(page, "Log in with the token").click();
   await button(page, "Account by-token").waitFor();
   const [, name = ""] = /(web-\w+) +by-token/.exec(await sessions()) ?? [];
   await cluster.berth("web", "session", "end", name);
   await page.getByText("Your session has expired or was ended").waitFor();
+});
+
+// The last test, because it replaces the provider's settings.
+test("a second window confirms, and groups get accounts", async () => {
+  const page = await open("/accounts/single-sign-on");
+  await signOn(page, "by-provider");
+  await button(page, "Configure").click();
+  const [second] = await Promise.all([page.waitForEvent("popup"), button(page, "Confirm with single sign-on").click()]);
+  await field(second, "User").fill("by-provider");
+  await Promise.all([second.waitForEvent("close"), button(second, "Allow").click({ noWaitAfter: true })]);
+  await field(page, "Issuer").fill(provider.issuer);
+  await field(page, "Client ID").fill(CLIENT_ID);
+  await button(page, "Add group").click();
+  await field(page, "Group").fill("*");
+  await confirm(page, "Save");
+
+  await signOn(await open("/"), "newcomer");
+  await follow(page, "Accounts");
+  await page.getByRole("row", { name: "newcomer viewer in default single sign-on" }).waitFor();
 });

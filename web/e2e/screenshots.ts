@@ -67,7 +67,7 @@ export async function takeAll(browser: Browser, link: string, dir: string): Prom
   await tour(page, take);
   await page.evaluate(() => localStorage.clear());
   await page.reload();
-  await page.getByLabel("API token").waitFor();
+  await page.getByLabel("Password").waitFor();
   await take("/login");
   await page.context().close();
   console.log(dir);

@@ -15,9 +15,9 @@ function findChromium(): string {
   return found;
 }
 
-export function launch(): Promise<Browser> {
+export function launch(more: readonly string[] = []): Promise<Browser> {
   const quiet = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update"];
-  return chromium.launch({ executablePath: findChromium(), args: [...quiet, "--no-proxy-server"] });
+  return chromium.launch({ executablePath: findChromium(), args: [...quiet, "--no-proxy-server", ...more] });
 }
 
 export interface Tab {

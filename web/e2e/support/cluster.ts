@@ -31,6 +31,8 @@ export interface Options {
   controllers?: number;
   /** Further lines of each `controller.toml`. */
   settings?: readonly string[];
+  /** Gives the cluster the key of its certificate authority, without which nothing can join. */
+  issuesCertificates?: boolean;
   onProgress?: (text: string) => void;
 }
 
@@ -179,6 +181,7 @@ export async function startCluster({
   size,
   controllers = 1,
   settings = [],
+  issuesCertificates,
   onProgress = () => {},
 }: Options): Promise<Cluster> {
   const dir = mkdtempSync(join(tmpdir(), "berth-web-"));
@@ -190,7 +193,7 @@ export async function startCluster({
     return { name: `c${at + 1}`, api, raft, metrics };
   });
   const cluster = new Cluster(dir, await makeKeys(dir, ip), members);
-  await cluster.startControllers(settings);
+  await cluster.startControllers(issuesCertificates ? [...settings, `authority = "${dir}"`] : settings);
   const { hosts, vms } = typeof size === "string" ? SIZES[size] : size;
   if (hosts === 0) return cluster;
   onProgress(`starting ${hosts} hosts`);

@@ -16,11 +16,11 @@ export interface Keys {
   issue(role: "controller" | "host" | "operator", name: string): Promise<string>;
 }
 
-/** `address` is the IP address of the controllers. */
+/** `address` is the IP address of the controllers. One whose certificate lacked its name would replace the shared key. */
 export async function makeKeys(dir: string, address: string): Promise<Keys> {
   const [ca, caKey, key, sealingKey] = [
     join(dir, "ca.pem"),
-    join(dir, "ca.key"),
+    join(dir, "ca-key.pem"),
     join(dir, "key.pem"),
     join(dir, "sealing.key"),
   ];
@@ -29,13 +29,13 @@ export async function makeKeys(dir: string, address: string): Promise<Keys> {
     await run("openssl", ["genpkey", "-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256", "-out", file]);
   }
   const request = ["req", "-x509", "-new", "-days", "365"];
-  await run("openssl", [...request, "-key", caKey, "-subj", `/CN=${CLUSTER}`, "-out", ca]);
+  await run("openssl", [...request, "-key", caKey, "-subj", `/O=${CLUSTER}/CN=${CLUSTER}`, "-out", ca]);
   writeFileSync(sealingKey, `berth-sealing-key v1\n${randomBytes(32).toString("hex")}\n`, { mode: 0o600 });
   const issue: Keys["issue"] = async (role, name) => {
     const extensions = [
       "basicConstraints=critical,CA:FALSE",
       "extendedKeyUsage=serverAuth,clientAuth",
-      `subjectAltName=URI:berth://${CLUSTER}/${role}/${name}${role === "controller" ? `,IP:${address}` : ""}`,
+      `subjectAltName=URI:berth://${CLUSTER}/${role}/${name}${role === "controller" ? `,IP:${address},DNS:localhost` : ""}`,
     ].flatMap((extension) => ["-addext", extension]);
     const subject = ["-key", key, "-subj", `/CN=${name}`, "-out", certificate(name)];
     await run("openssl", [...request, "-CA", ca, "-CAkey", caKey, ...subject, ...extensions]);

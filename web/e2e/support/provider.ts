@@ -39,7 +39,10 @@ export async function startProvider(): Promise<Provider> {
     if (grant?.asked.get("code_challenge") !== challenge) return { error: "invalid_grant" };
     const now = Math.floor(Date.now() / 1000);
     const user = { sub: grant.user, preferred_username: grant.user, nonce: grant.asked.get("nonce") };
-    const signed = `${encode(key)}.${encode({ iss: issuer, aud: CLIENT_ID, iat: now, exp: now + 600, ...user })}`;
+    // Unless it is asked for a new login, it answers from a session of an hour ago.
+    const isFresh = grant.asked.get("prompt") === "login" && grant.asked.get("max_age") === "0";
+    const times = { iat: now, exp: now + 600, auth_time: isFresh ? now : now - 3600 };
+    const signed = `${encode(key)}.${encode({ iss: issuer, aud: CLIENT_ID, ...times, ...user })}`;
     return { id_token: `${signed}.${sign("sha256", Buffer.from(signed), privateKey).toString("base64url")}` };
   };
   const documents: Record<string, object> = {

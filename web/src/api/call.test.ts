@@ -2,6 +2,7 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
 
 import { AccessService } from "@/gen/berth/v1/access_pb";
+import { ManifestService } from "@/gen/berth/v1/manifest_pb";
 import { RestartVmRequestSchema, VmAnswerSchema, VmService } from "@/gen/berth/v1/vm_pb";
 
 import type { ApiError } from "./error";
@@ -40,7 +41,7 @@ async function open(reply: (origin: string, attempt: number) => Response) {
   vi.stubGlobal("fetch", async (url: string, { body }: { body: Uint8Array }) => {
     const { origin, pathname } = new URL(url);
     if (pathname.includes("LoginService")) broken();
-    const id = pathname.includes("Operate")
+    const id = /Operate|Manifests/.test(pathname)
       ? undefined
       : fromBinary(RestartVmRequestSchema, body.subarray(5)).write?.requestId;
     sent.push({ origin, id });
@@ -107,6 +108,14 @@ test("an operation without request ID is sent once", async () => {
   const { sent, call, settle } = await open(broken);
   expect((await settle(call(AccessService.method.operate, WEB)))?.outcomeUnknown).toBe(true);
   expect(sent).toHaveLength(1);
+});
+
+test("manifests are applied once, and may take ten minutes", async () => {
+  const { sent, call, settle } = await open(broken);
+  const timeout = vi.spyOn(AbortSignal, "timeout");
+  expect((await settle(call(ManifestService.method.applyManifests, { text: "a" })))?.outcomeUnknown).toBe(true);
+  expect(sent).toHaveLength(1);
+  expect(timeout.mock.calls[0]?.[0]).toBeGreaterThan(600_000);
 });
 
 test("an ended session is forgotten", async () => {

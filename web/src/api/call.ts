@@ -17,12 +17,20 @@ import { clusterNow, currentOrigin, noteDate, noteFailure, token, transportTo } 
 import { ApiError } from "./error";
 import { refreshAfterChange } from "./refresh";
 import { type RequestKind, UnconfirmedChanges, withRetries } from "./retry";
+import { showWarnings } from "./warnings";
 
 const ATTEMPT_MS = 15_000;
-/** A part of an upload may take long on a slow line. */
-const UPLOAD_ATTEMPT_MS = 120_000;
+const SLOW_ATTEMPT_MS: Record<string, number> = {
+  // A part of an upload may take long on a slow line, and a test message waits for another server.
+  UploadImage: 120_000,
+  TestReceiver: 120_000,
+  // The controller ends these after ten minutes, and says so.
+  ApplyManifests: 630_000,
+  RenderManifests: 630_000,
+};
 
-const READS = /^(Get|List|Search|Browse|Explain|Plan|Trace|Verify|Describe|Render|DryRun|WhoAmI|StartSingleSignOn)/;
+const READS =
+  /^(Get|List|Search|Browse|Explain|Plan|Trace|Verify|Describe|Render|DryRun|WhoAmI|StartSingleSignOn|StartPasskey)/;
 /** Changes that need no request ID, because a repetition has no further effect. */
 const IDEMPOTENT = new Set(["UploadImage", "OpenSession"]);
 
@@ -54,6 +62,7 @@ export async function call<I extends DescMessage, O extends DescMessage>(
   if (!("write" in method.input.field)) {
     const answer = await send(IDEMPOTENT.has(method.name) ? "change" : "once", method, request, options);
     if (!IDEMPOTENT.has(method.name)) refreshAfterChange();
+    showWarnings(answer);
     return answer;
   }
 
@@ -65,6 +74,7 @@ export async function call<I extends DescMessage, O extends DescMessage>(
     const answer = await send("change", method, { ...request, write }, options);
     unconfirmed.answered(name, body);
     refreshAfterChange();
+    showWarnings(answer);
     return answer;
   } catch (cause) {
     const error = ApiError.from(cause);
@@ -81,7 +91,7 @@ export function send<I extends DescMessage, O extends DescMessage>(
   { signal, token: given }: CallOptions,
 ): Promise<MessageShape<O>> {
   const waitMs = "waitMs" in request ? Number(request.waitMs) : 0;
-  const attemptMs = waitMs + (method.name === "UploadImage" ? UPLOAD_ATTEMPT_MS : ATTEMPT_MS);
+  const attemptMs = waitMs + (SLOW_ATTEMPT_MS[method.name] ?? ATTEMPT_MS);
   // A retry after somebody else has logged in must not act in their name.
   const sessionToken = given ?? token.get();
   const attempt = async () => {

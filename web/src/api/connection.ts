@@ -12,6 +12,8 @@ const PROBE_MS = 5000;
 
 /** All tabs share the session, so logging out in one ends it in all. */
 export const token = createSavedStore("berth.session", { acrossTabs: true });
+/** Whose token it is or was; empty after a logout. It is set before the token. */
+export const tokenAccount = createSavedStore("berth.account", { acrossTabs: true });
 /** Whether the last session ended without the user logging out. */
 export const sessionWasEnded = createStore(false);
 /** The origins of the other controllers. They are called only while the page's own does not answer. */

@@ -1,5 +1,7 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 
+import { remedy } from "../lib/advice";
+
 interface Details {
   grpcCode?: Code | undefined;
   code?: string | undefined;
@@ -27,17 +29,18 @@ export class ApiError extends Error {
     super(message);
     this.grpcCode = grpcCode;
     this.code = code;
-    this.hint = hint;
+    this.hint = hint && remedy(code, hint);
     this.outcomeUnknown = outcomeUnknown;
   }
 
   static from(cause: unknown): ApiError {
     if (cause instanceof ApiError) return cause;
     if (!(cause instanceof ConnectError)) return new ApiError(cause instanceof Error ? cause.message : String(cause));
+    const code = cause.metadata.get("berth-code") ?? undefined;
     const hint = cause.metadata.get("berth-hint");
     return new ApiError(cause.rawMessage, {
       grpcCode: cause.code,
-      code: cause.metadata.get("berth-code") ?? undefined,
+      code,
       hint: hint === null ? undefined : percentDecode(hint),
     });
   }

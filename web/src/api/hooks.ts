@@ -37,7 +37,14 @@ function queryOptions<I extends DescMessage>(
   { everyMs, keepPrevious, watch = true, kinds, forget }: ReadOptions,
 ) {
   return {
-    queryKey: [methodName(method), variant, input && toJsonString(method.input, create(method.input, input))],
+    // An answer has one set of kinds, so readers that follow different ones cannot share it.
+    queryKey: [
+      methodName(method),
+      variant,
+      watch,
+      kinds,
+      input && toJsonString(method.input, create(method.input, input)),
+    ],
     meta: { watch, kinds: kinds ?? KINDS[method.parent.name] },
     refetchInterval: everyMs ?? false,
     ...(keepPrevious && input && { placeholderData: keepPreviousData }),

@@ -3,4 +3,4 @@ export { ApiError } from "./error";
 export { useAction, useRead, useReadAll, useSubmit } from "./hooks";
 export type { Can } from "./rights";
 export { useCan, useProject, useProjects, useSession } from "./session";
-export { perform, showWarnings, type Step, step } from "./steps";
+export { perform, type Step, step } from "./steps";

@@ -37,6 +37,7 @@ export const KINDS: Record<string, readonly ObjectKind[]> = {
   PreferenceService: [ObjectKind.PREFERENCE],
   SecretService: [ObjectKind.SECRET],
   SessionService: [ObjectKind.TOKEN, ObjectKind.ACCOUNT],
+  SettingsService: [ObjectKind.SETTINGS, ObjectKind.NOTIFICATIONS],
   SnapshotService: [ObjectKind.SNAPSHOT, JOB, POOL],
   UpdateService: [ObjectKind.UPDATE_SETTINGS, ObjectKind.ROLLOUT, ObjectKind.ROLLOUT_MACHINE],
   UsageService: [],

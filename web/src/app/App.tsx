@@ -1,5 +1,5 @@
 import { QueryClientProvider } from "@tanstack/react-query";
-import { type ReactNode, useEffect, useMemo } from "react";
+import { Activity, type ReactNode, useEffect, useMemo } from "react";
 import { useLocation, useSearchParams } from "wouter";
 
 import { useRead } from "@/api";
@@ -14,33 +14,31 @@ import { ProjectService } from "@/gen/berth/v1/project_pb";
 import { LoginService } from "@/gen/berth/v1/session_pb";
 import { useStore } from "@/lib/store";
 import { LoginPage } from "@/pages/login/LoginPage";
-import { ErrorState, Loading, useDialog } from "@/ui";
-import { toasts } from "@/ui/toast";
+import { ErrorState, Loading } from "@/ui";
 import { Toasts } from "@/ui/Toasts";
 
+import { pagesKey, pagesOwner } from "./drafts";
 import { Frame } from "./Frame";
 import { preloadPages } from "./route";
 
 /** Long enough for the first page to have the network and the CPU to itself. */
 const PRELOAD_AFTER_MS = 3000;
 
-// Nothing that one account has seen is left for the next.
-token.subscribe(() => {
-  queryClient.clear();
-  toasts.set([]);
-});
-
 export function App() {
   const sessionToken = useStore(token);
   const [path] = useLocation();
+  const [key, owner] = [useStore(pagesKey), useStore(pagesOwner)];
+  const isLoggedIn = sessionToken !== "" && !path.startsWith("/login");
+  const hasDraft = sessionToken === "" && owner !== "";
   return (
     <QueryClientProvider client={queryClient}>
-      {sessionToken && !path.startsWith("/login") ? (
-        <SessionProvider key={sessionToken}>
-          <Frame />
-        </SessionProvider>
-      ) : (
-        <LoginPage />
+      {!isLoggedIn && <LoginPage draftOf={hasDraft ? owner : undefined} />}
+      {(isLoggedIn || hasDraft) && (
+        <Activity key={key} mode={isLoggedIn ? "visible" : "hidden"}>
+          <SessionProvider>
+            <Frame />
+          </SessionProvider>
+        </Activity>
       )}
       <Toasts />
     </QueryClientProvider>
@@ -48,7 +46,6 @@ export function App() {
 }
 
 function SessionProvider({ children }: { children: ReactNode }) {
-  const dialog = useDialog();
   useEffect(() => {
     const ended = new AbortController();
     void watch(ended.signal);
@@ -58,9 +55,8 @@ function SessionProvider({ children }: { children: ReactNode }) {
       ended.abort();
       stopRefreshing();
       clearTimeout(preload);
-      dialog.close();
     };
-  }, [dialog]);
+  }, []);
 
   const origins = useRead(LoginService.method.getLoginOptions, {}, { watch: false, everyMs: 300_000 }).data?.origins;
   useEffect(() => {
@@ -90,6 +86,10 @@ function SessionProvider({ children }: { children: ReactNode }) {
       project: projects.includes(wanted) ? wanted : fallback,
     };
   }, [rights.data, listed.data, listed.isPending, wanted]);
+
+  useEffect(() => {
+    if (session) pagesOwner.set(session.account);
+  }, [session]);
 
   if (session) return <SessionContext value={session}>{children}</SessionContext>;
   return <main>{rights.error ? <ErrorState error={rights.error} retry={rights.refetch} /> : <Loading />}</main>;

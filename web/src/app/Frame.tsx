@@ -18,11 +18,13 @@ import { otherOrigins } from "@/api/connection";
 import { readFailure } from "@/api/refresh";
 import { chosenProject } from "@/api/session";
 import { offline } from "@/api/watch";
-import { sentence } from "@/lib/format";
+import { type ProblemCount, Severity } from "@/gen/berth/v1/problem_pb";
+import { count, sentence } from "@/lib/format";
 import { setSearchParams } from "@/lib/hooks";
 import { useStore } from "@/lib/store";
 import { useTheme } from "@/lib/theme";
 import { logOut } from "@/pages/login/login";
+import { LISTS, severityTone, useProblems } from "@/pages/shared/problems";
 import { NAVIGATION, ROUTES } from "@/routes";
 import { Button, Empty, IconButton, LinkButton, Loading, Menu, Notice, Page, Select, useDialog } from "@/ui";
 import { DialogHost } from "@/ui/Dialog";
@@ -30,6 +32,7 @@ import { DialogHost } from "@/ui/Dialog";
 import "./Frame.css";
 import { Logo } from "./Logo";
 import { GROUPS, Placeholder } from "./route";
+import { Tools } from "./Tools";
 
 const LOADING = <Loading />;
 
@@ -78,6 +81,7 @@ export function Frame() {
         <Link href="/">
           <Logo />
         </Link>
+        <Tools />
       </header>
       <SideBar onNavigate={() => setOpenOn(undefined)} />
       <div className="content" onPointerDown={() => setOpenOn(undefined)} onFocus={() => setOpenOn(undefined)}>
@@ -108,6 +112,15 @@ function SideBar({ onNavigate }: { onNavigate: () => void }) {
   const current = items
     .filter(({ href }) => path === href || path.startsWith(`${href}/`))
     .toSorted((a, b) => b.href.length - a.href.length)[0];
+  const unfolded = current?.under ?? current?.href;
+  const shown = items.filter(({ under }) => !under || under === unfolded);
+  const urgent = useProblems().data?.counts.filter((kind) => kind.count > 0 && kind.severity !== Severity.INFO) ?? [];
+  const problemsAt = (href: string) => {
+    const pages = [href, ...items.filter(({ under }) => under === href && under !== unfolded).map((item) => item.href)];
+    return urgent.filter(
+      ({ objectKind }) => href === "/problems" || pages.some((page) => `${LISTS[objectKind]}/`.startsWith(`${page}/`)),
+    );
+  };
   const search = project && `?project=${encodeURIComponent(project)}`;
 
   useEffect(() => chosenProject.set(project), [project]);
@@ -129,7 +142,7 @@ function SideBar({ onNavigate }: { onNavigate: () => void }) {
       />
       <div className="side-links">
         {GROUPS.map((group) => {
-          const members = items.filter((item) => item.group === group);
+          const members = shown.filter((item) => item.group === group);
           return (
             members.length > 0 && (
               <div key={group} role="group" aria-label={group || undefined}>
@@ -139,10 +152,13 @@ function SideBar({ onNavigate }: { onNavigate: () => void }) {
                     key={item.href}
                     href={item.href + search}
                     aria-current={item === current ? "page" : undefined}
+                    data-under={item.under}
+                    aria-describedby={problemsAt(item.href).length > 0 ? `problems${item.href}` : undefined}
                     onClick={onNavigate}
                   >
                     <item.icon />
                     {item.label}
+                    <ProblemCounter id={`problems${item.href}`} kinds={problemsAt(item.href)} />
                   </Link>
                 ))}
               </div>
@@ -164,11 +180,26 @@ function SideBar({ onNavigate }: { onNavigate: () => void }) {
             ? { label: "Light theme", icon: Sun, onSelect: () => theme.choose("light") }
             : { label: "Dark theme", icon: Moon, onSelect: () => theme.choose("dark") },
           theme.choice !== "" && { label: "Theme of the system", icon: SunMoon, onSelect: () => theme.choose("") },
+          { label: "My account", icon: CircleUserRound, onSelect: () => navigate("/account") },
           { label: "Sessions", icon: KeyRound, onSelect: () => navigate("/sessions") },
           { label: "Log out", icon: LogOut, onSelect: logOut },
         ]}
       />
     </nav>
+  );
+}
+
+/** It describes its link, whose name must not change with the number. */
+function ProblemCounter({ id, kinds }: { id: string; kinds: readonly ProblemCount[] }) {
+  const total = kinds.reduce((sum, kind) => sum + kind.count, 0);
+  const tone = severityTone(Math.max(...kinds.map(({ severity }) => severity)));
+  return (
+    total > 0 && (
+      <b id={id} className="counter" data-tone={tone} aria-hidden>
+        {count(total)}
+        <i className="sr-only">{total === 1 ? " problem" : " problems"}</i>
+      </b>
+    )
   );
 }
 

@@ -16,6 +16,8 @@ export interface NavigationItem {
   icon: LucideIcon;
   /** Shown only to accounts that have this right somewhere. */
   right?: string;
+  /** The entry below which it unfolds, so that the side bar fits a height of 900 pixels. */
+  under?: string;
 }
 
 /** What is shown until the script of a page has arrived. */

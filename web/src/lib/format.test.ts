@@ -25,9 +25,10 @@ test("sizes are rounded without showing 1024", () => {
 
 test("sizes are read in binary units", () => {
   expect(["4GiB", " 1.5 gi ", "512B"].map(parseBytes)).toEqual([4n << 30n, 3n << 29n, 512n]);
+  expect(["4 GB", "4g", "512mb"].map(parseBytes)).toEqual([4n << 30n, 4n << 30n, 512n << 20n]);
 });
 
-test.each(["", "4", "4G", "4GB", "-1GiB", "1,5GiB", "0.1KiB", "99999999PiB"])("%j is no size", (text) => {
+test.each(["", "4", "4iB", "GB", "-1GiB", "1,5GiB", "0.1KiB", "99999999PiB"])("%j is no size", (text) => {
   expect(parseBytes(text)).toBeUndefined();
 });
 

@@ -1,4 +1,5 @@
 // Numbers, sizes, times and labels as people read and type them.
+import { withoutFlags } from "./advice";
 
 type Amount = number | bigint;
 
@@ -68,9 +69,9 @@ export function ago(ms: Amount, now = Date.now()): string {
   return ms > now ? `in ${span}` : `${span} ago`;
 }
 
-/** Reads a size such as "4GiB" or "1.5 gi". Like the command line, it refuses "4GB" and "4G", which are ambiguous. */
+/** Reads a size such as "4GiB" or "1.5 gi". "4 GB" and "4G" are binary too, as on a memory module. */
 export function parseBytes(text: string): bigint | undefined {
-  const match = /^(\d{1,20})(?:\.(\d{1,9}))?\s*(?:([kmgtp])ib?|b)$/i.exec(text.trim());
+  const match = /^(\d{1,20})(?:\.(\d{1,9}))?\s*(?:([kmgtp])i?b?|b)$/i.exec(text.trim());
   if (!match) return undefined;
   const [, whole = "", fraction = "", prefix] = match;
   const unit = 1024n ** BigInt(prefix ? "kmgtp".indexOf(prefix.toLowerCase()) + 1 : 0);
@@ -81,7 +82,7 @@ export function parseBytes(text: string): bigint | undefined {
 
 /** Why a text is no size; an empty one has no error. */
 export function sizeError(text: string): string | undefined {
-  return text.trim() && parseBytes(text) === undefined ? "Write a size such as 512MiB or 4GiB." : undefined;
+  return text.trim() && parseBytes(text) === undefined ? "Write a size such as 512 MB or 4 GB." : undefined;
 }
 
 /** A size for a form, exact: `parseBytes` returns the same number. */
@@ -155,7 +156,7 @@ function capitalize(text: string): string {
 
 /** The API words its messages as clauses; pages show sentences. A name at the beginning keeps its spelling. */
 export function sentence(text: string): string {
-  const trimmed = text.trim();
+  const trimmed = withoutFlags(text).trim();
   if (!trimmed) return "";
   const begun = /^[a-z]+([ ,]|$)/.test(trimmed) ? capitalize(trimmed) : trimmed;
   return /[.!?…]$/.test(begun) ? begun : `${begun}.`;

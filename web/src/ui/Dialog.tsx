@@ -16,7 +16,7 @@ import { toast } from "./toast";
 const current = createStore<{ id: number; content: ReactNode } | undefined>(undefined);
 let lastId = 0;
 
-const dialogs = {
+export const dialogs = {
   /** Shows a dialog in place of any other. It outlives the row or menu that opened it. */
   open(render: (close: () => void) => ReactNode): void {
     lastId += 1;
@@ -49,7 +49,8 @@ interface DialogProps {
 /** A modal dialog, which is open while it is mounted. A click beside it does not discard what was typed. */
 export function Dialog({ title, onClose, wide, footer, children }: DialogProps) {
   const popup = useRef<HTMLDivElement>(null);
-  const firstField = () => popup.current?.querySelector<HTMLElement>(":is(input, select, textarea):enabled") ?? true;
+  const firstField = () =>
+    popup.current?.querySelector<HTMLElement>(":is(input, select, textarea):enabled:not([hidden])") ?? true;
   return (
     <Base.Root open disablePointerDismissal onOpenChange={(open) => open || onClose()}>
       <Base.Portal>

@@ -82,14 +82,16 @@ export function TextField({
   mono,
   placeholder,
   type = "text",
+  autoComplete = "off",
   ...field
-}: TextProps & { type?: string }) {
+}: TextProps & { type?: string; autoComplete?: string }) {
   const control = (props: ControlProps) => (
     <input
       {...props}
       {...VERBATIM}
       className={mono ? "input mono" : "input"}
       type={type}
+      autoComplete={autoComplete}
       value={value}
       placeholder={placeholder}
       onChange={(event) => onChange(event.target.value)}
@@ -235,16 +237,21 @@ export function Segmented<T extends string | number>({ label, ...choices }: Choi
 
 interface FileProps extends Described {
   accept?: string | undefined;
+  /** The same file can be chosen again, after it was edited. */
+  rereads?: boolean | undefined;
   onChange: (file: File) => void;
 }
 
-export function FileField({ onChange, accept, ...field }: FileProps) {
+export function FileField({ onChange, accept, rereads, ...field }: FileProps) {
   const control = (props: ControlProps) => (
     <input
       {...props}
       className="input"
       type="file"
       accept={accept}
+      onClick={({ currentTarget }) => {
+        if (rereads) currentTarget.value = "";
+      }}
       onChange={({ target }) => {
         const file = target.files?.[0];
         if (file) onChange(file);

@@ -91,7 +91,9 @@ interface LoadedProps<T> {
  * frame says so; what was deleted or is no longer allowed disappears.
  */
 export function Loaded<T>({ query: { data, error, refetch }, children }: LoadedProps<T>) {
-  if (error && (data === undefined || !ApiError.from(error).isTransient))
+  // A form within must outlive its session.
+  const mayPass = ({ isTransient, endsSession }: ApiError) => isTransient || endsSession;
+  if (error && (data === undefined || !mayPass(ApiError.from(error))))
     return <ErrorState error={error} retry={refetch} />;
   return data === undefined ? <Loading /> : children(data);
 }

@@ -11,6 +11,8 @@ export interface Toast {
 
 const SUCCESS_MS = 5000;
 const MAX_SHOWN = 4;
+/** One answer can have several, which the news of its success must not push out. */
+const MAX_WARNINGS = 10;
 
 export const toasts = createStore<Toast[]>([]);
 let lastId = 0;
@@ -21,7 +23,8 @@ export function dismiss(id: number): void {
 
 function show(content: Omit<Toast, "id">): number {
   lastId += 1;
-  toasts.set([...toasts.get(), { ...content, id: lastId }].slice(-MAX_SHOWN));
+  const all = [...toasts.get(), { ...content, id: lastId }];
+  toasts.set(all.filter(({ tone }, at) => all.length - at <= (tone === "warn" ? MAX_WARNINGS : MAX_SHOWN)));
   return lastId;
 }
 
@@ -32,6 +35,8 @@ export const toast = {
     setTimeout(() => dismiss(id), SUCCESS_MS);
   },
   warning(text: string): void {
+    // An action on many objects may get the same warning for each.
+    if (toasts.get().some((shown) => shown.text === sentence(text))) return;
     show({ tone: "warn", text: sentence(text) });
   },
   error(cause: unknown): void {

@@ -3,42 +3,29 @@ import type { ReactNode } from "react";
 
 import { useCan, useProjects, useRead, useSession, writeTo } from "@/api";
 import { type Account, AccountService } from "@/gen/berth/v1/account_pb";
-import { Button, Code, Dialog, Empty, FieldRow, Notice, SelectField, Stack, useFields } from "@/ui";
+import { CredentialService, IdentityRole } from "@/gen/berth/v1/credential_pb";
+import { plural } from "@/lib/format";
+import { CheckField, Empty, FieldRow, Notice, SelectField, useFields } from "@/ui";
 
+import { RemoveLogin } from "../account/RemoveLogin";
+import { ConfirmedForm } from "../login/ConfirmedForm";
 import { ChangeForm, type Closable, ConfirmChange, useOpener } from "../shared/Change";
-import { named, NameField, namesOf, Repeated } from "../shared/fields";
+import { NameField, Repeated } from "../shared/fields";
 import { CREATED, Listing, nameColumn, textColumn } from "../shared/Listing";
 import * as read from "../shared/read";
+import { DAY_SECONDS, JOIN_SPANS, ShownOnce, useNewToken } from "./credentials";
+import { type Grant, GrantFields, grantText, rolesOf } from "./grants";
 
-interface Grant {
-  role: string;
-  project: string;
-}
-
-const grantText = ({ role, project }: Grant) => (project ? `${role} in ${project}` : role);
-const rolesOf = (account: Account) => account.grants.map(grantText).join(", ");
 const missing = (grants: readonly Grant[], others: readonly Grant[]) =>
   grants.filter((grant) => !others.some((other) => grantText(other) === grantText(grant)));
 
 function Grants(props: { value: Grant[]; onChange: (value: Grant[]) => void }) {
-  const roles = namesOf(useRead(AccountService.method.listRoles, {}).data?.roles);
   const projects = useProjects("member.update");
   return (
     <Repeated label="Roles" noun="role" blank={{ role: "viewer", project: projects[0] ?? "" }} {...props}>
       {(grant, change) => (
         <FieldRow>
-          <SelectField
-            label="Role"
-            options={named(roles)}
-            value={grant.role}
-            onChange={(role) => change({ role, ...(role.startsWith("cluster-") && { project: "" }) })}
-          />
-          <SelectField
-            label="Where"
-            options={[{ value: "", label: "In the whole cluster" }, ...named(projects)]}
-            value={grant.project}
-            onChange={(project) => change({ project })}
-          />
+          <GrantFields grant={grant} change={change} />
         </FieldRow>
       )}
     </Repeated>
@@ -46,8 +33,9 @@ function Grants(props: { value: Grant[]; onChange: (value: Grant[]) => void }) {
 }
 
 export function CreateAccount({ isFirst, onClose }: Closable & { isFirst: boolean }) {
-  const own = useSession().account;
+  const [own, opener] = [useSession().account, useOpener()];
   const { values, bind } = useFields({
+    invite: !isFirst,
     name: isFirst ? own : "",
     grants: [isFirst ? { role: "cluster-admin", project: "" } : { role: "viewer", project: "default" }],
   });
@@ -58,6 +46,7 @@ export function CreateAccount({ isFirst, onClose }: Closable & { isFirst: boolea
       done={`Created the account ${values.name}`}
       method={AccountService.method.createAccount}
       request={() => ({ name: read.name(values.name), grants: values.grants })}
+      after={values.invite ? opener(Invite, { name: values.name }) : undefined}
       onClose={onClose}
     >
       {isFirst && (
@@ -67,6 +56,13 @@ export function CreateAccount({ isFirst, onClose }: Closable & { isFirst: boolea
       )}
       <NameField {...bind("name")} />
       <Grants {...bind("grants")} />
+      {!isFirst && (
+        <CheckField
+          label="Invite a person with a link"
+          hint="A program gets an API token instead."
+          {...bind("invite")}
+        />
+      )}
     </ChangeForm>
   );
 }
@@ -93,20 +89,57 @@ function EditAccount({ account: { meta, grants }, onClose }: Closable & { accoun
 }
 
 function Invite({ name, onClose }: Closable & { name: string }) {
+  const { values, bind } = useFields({ seconds: DAY_SECONDS });
+  const { token, create } = useNewToken();
+  const dialog = { title: `Invite ${name}`, onClose };
+  if (token) {
+    return (
+      <ShownOnce {...dialog} label="Link" text={`${location.origin}/login#code=${token.secret}`}>
+        Send this link to {name}. Until it is used, you can revoke it on the tab Tokens.
+      </ShownOnce>
+    );
+  }
+  const purpose = { case: "join", value: { role: IdentityRole.OPERATOR, name } } as const;
   return (
-    <Dialog title={`How ${name} logs in`} onClose={onClose} footer={<Button onClick={onClose}>Done</Button>}>
-      <Stack gap={3}>
-        <p>
-          With single sign-on, nothing more is needed. Otherwise create a credential on the command line; a session in a
-          browser may not.
-        </p>
-        <p>A certificate for a person:</p>
-        <Code label="Command for a person" text={`berth account invite ${name}`} />
-        <p>An API token for a program, or for this console:</p>
-        <Code label="Command for a token" text={`berth token create ${name}`} />
-      </Stack>
-    </Dialog>
+    <ConfirmedForm
+      {...dialog}
+      staysOpen
+      submit="Create link"
+      onSubmit={(confirmation) => create({ confirmation, about: `account-${name}`, purpose, ...values })}
+    >
+      <p>
+        Whoever opens the link is logged in as {name}, and can set a password or a passkey. It works once; that of the
+        only administrator works until one of these is set.
+      </p>
+      <SelectField label="Valid for" options={JOIN_SPANS} {...bind("seconds")} />
+    </ConfirmedForm>
   );
+}
+
+function Revoke({ name, onClose }: Closable & { name: string }) {
+  return (
+    <ConfirmChange
+      title={`Revoke the credentials of ${name}?`}
+      action="Revoke"
+      done={`Revoked the credentials of ${name}`}
+      typeName={name}
+      method={CredentialService.method.endCertificates}
+      request={() => ({ who: { role: IdentityRole.OPERATOR, name } })}
+      loses={["Its password, passkeys, certificates, tokens and sessions, at once. Its roles stay."]}
+      onClose={onClose}
+    />
+  );
+}
+
+function loginsOf({ logins }: Account): string {
+  const { singleSignOn, password, passkeys = [] } = logins ?? {};
+  return [
+    singleSignOn && "single sign-on",
+    password && "password",
+    passkeys.length > 0 && plural(passkeys.length, "passkey"),
+  ]
+    .filter(Boolean)
+    .join(", ");
 }
 
 function DeleteAccount({ account, onClose }: Closable & { account: Account }) {
@@ -139,10 +172,38 @@ export function Accounts({ create }: { create: ReactNode }) {
       label="Accounts"
       query={{ ...query, data: query.data?.accounts }}
       keywords={rolesOf}
-      columns={[nameColumn(), textColumn("Roles", rolesOf, { grow: 4 }), CREATED]}
+      columns={[
+        nameColumn(),
+        textColumn("Roles", rolesOf, { grow: 3 }),
+        textColumn("Logs in with", loginsOf, { grow: 2 }),
+        CREATED,
+      ]}
       rowActions={(account) => [
         (mayChange || can("member.update")) && { label: "Change roles…", onSelect: opener(EditAccount, { account }) },
-        mayChange && { label: "How it logs in", onSelect: opener(Invite, { name: account.meta?.name ?? "" }) },
+        mayChange &&
+          !account.logins?.singleSignOn && {
+            label: "Invite…",
+            onSelect: opener(Invite, { name: account.meta?.name ?? "" }),
+          },
+        mayChange &&
+          account.logins?.password && {
+            label: "Remove the password…",
+            danger: true,
+            onSelect: opener(RemoveLogin, { account }),
+          },
+        ...(account.logins?.passkeys ?? []).map(
+          ({ name }) =>
+            mayChange && {
+              label: `Remove the passkey ${name}…`,
+              danger: true,
+              onSelect: opener(RemoveLogin, { account, passkey: name }),
+            },
+        ),
+        mayChange && {
+          label: "Revoke credentials…",
+          danger: true,
+          onSelect: opener(Revoke, { name: account.meta?.name ?? "" }),
+        },
         mayChange && { label: "Delete…", danger: true, onSelect: opener(DeleteAccount, { account }) },
       ]}
       empty={

@@ -8,24 +8,32 @@ import { Button, Page } from "@/ui";
 import { useOpener } from "../shared/Change";
 import { Accounts, CreateAccount } from "./Accounts";
 import { RoleForm, Roles } from "./Roles";
-import { Tokens } from "./Tokens";
+import { SingleSignOn } from "./SingleSignOn";
+import { CreateToken, Tokens } from "./Tokens";
 
 export default function AccountsPage() {
   const { tab } = useParams();
   const [can, opener] = [useCan(), useOpener()];
   const isFirst = useRead(AccountService.method.listAccounts, {}).data?.accounts.length === 0;
-  const create = can("account.update", "") && tab !== "tokens" && (
-    <Button
-      variant="primary"
-      icon={Plus}
-      onClick={tab === "roles" ? opener(RoleForm, {}) : opener(CreateAccount, { isFirst })}
-    >
-      Create {tab === "roles" ? "role" : "account"}
+  const mayChange = can("account.update", "");
+  const button = (noun: string, onClick: () => void) => (
+    <Button variant="primary" icon={Plus} onClick={onClick}>
+      Create {noun}
     </Button>
   );
+  const createAccount = mayChange && button("account", opener(CreateAccount, { isFirst }));
+  const parts = () => {
+    if (tab === "roles") return { content: <Roles />, create: mayChange && button("role", opener(RoleForm, {})) };
+    // A token acts as an account, so that comes first.
+    if (tab === "tokens")
+      return { content: <Tokens />, create: isFirst ? createAccount : button("token", opener(CreateToken, {})) };
+    if (tab === "single-sign-on") return { content: <SingleSignOn /> };
+    return { content: <Accounts create={createAccount} />, create: createAccount };
+  };
+  const { content, create } = parts();
   return (
     <Page
-      fill
+      fill={tab !== "single-sign-on"}
       title="Accounts"
       subtitle="The people and programs that may use the cluster."
       actions={create}
@@ -33,9 +41,10 @@ export default function AccountsPage() {
         { label: "Accounts", href: "/accounts" },
         { label: "Roles", href: "/accounts/roles" },
         { label: "Tokens", href: "/accounts/tokens" },
+        can("cluster.update", "") && { label: "Single sign-on", href: "/accounts/single-sign-on" },
       ]}
     >
-      {tab === "roles" ? <Roles /> : tab === "tokens" ? <Tokens /> : <Accounts create={create} />}
+      {content}
     </Page>
   );
 }

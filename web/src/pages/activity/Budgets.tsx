@@ -2,23 +2,14 @@ import { Gauge, Plus } from "lucide-react";
 
 import { useCan, useProject, useRead, writeTo } from "@/api";
 import { type DisruptionBudget, DrainService } from "@/gen/berth/v1/drain_pb";
-import { Operator, type Selector } from "@/gen/berth/v1/rules_pb";
-import { enumLabel } from "@/lib/format";
+import { Operator } from "@/gen/berth/v1/rules_pb";
 import { Badge, Button, Empty, FieldRow, SelectField, TextField, useFields } from "@/ui";
 
 import { ChangeForm, type Closable, ConfirmChange, useOpener } from "../shared/Change";
 import { LabelsField, NameField, ProjectField, useFirstProject } from "../shared/fields";
 import { Listing, nameColumn, textColumn, useProjectColumn } from "../shared/Listing";
 import * as read from "../shared/read";
-
-function selectorText(selector: Selector | undefined): string {
-  const parts = selector?.all.map(({ key, operator, values }) =>
-    operator === Operator.IN && values.length === 1
-      ? `${key}=${values[0]}`
-      : `${key} ${enumLabel(Operator, operator).toLowerCase()} ${values.join("|")}`,
-  );
-  return parts?.join(", ") || "All VMs";
-}
+import { selectorText } from "../shared/selector";
 
 function shareText(budget: DisruptionBudget | undefined): string {
   const share = budget?.spec?.limit.value?.share;
@@ -132,7 +123,7 @@ export function Budgets() {
       columns={[
         nameColumn(),
         projectColumn,
-        textColumn("Selects", (row: DisruptionBudget) => selectorText(row.spec?.vms), { grow: 1.5 }),
+        textColumn("Selects", (row: DisruptionBudget) => selectorText(row.spec?.vms) || "All VMs", { grow: 1.5 }),
         textColumn(
           "Limit",
           (row: DisruptionBudget) =>

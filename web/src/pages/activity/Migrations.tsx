@@ -10,7 +10,7 @@ import { type Closable, ConfirmChange, useOpener } from "../shared/Change";
 import { HostLink, Listing, textColumn, timeColumn, useProjectColumn, VmLink } from "../shared/Listing";
 import { runningFirst } from "./order";
 
-const isRunning = ({ state }: Migration) => state !== MigrationState.DONE && state !== MigrationState.ABORTED;
+export const isRunning = ({ state }: Migration) => state !== MigrationState.DONE && state !== MigrationState.ABORTED;
 
 function StateBadge({ migration }: { migration: Migration }) {
   const { state } = migration;
@@ -28,7 +28,7 @@ function useCurrent(migration: Migration, active: boolean) {
   return useRead(MigrationService.method.getMigration, active ? input : undefined, { everyMs: 1000 });
 }
 
-function Result({ migration }: { migration: Migration }) {
+export function MigrationResult({ migration }: { migration: Migration }) {
   const copying = migration.state === MigrationState.COPYING;
   const figures = useCurrent(migration, copying).data?.migration?.figures ?? migration.figures;
   if (copying) {
@@ -56,7 +56,7 @@ function Details({ migration: listed, onClose }: Closable & { migration: Migrati
           const { figures, settings } = migration;
           return (
             <Stack>
-              <Result migration={migration} />
+              <MigrationResult migration={migration} />
               <Properties
                 items={[
                   ["State", <StateBadge key="state" migration={migration} />],
@@ -137,7 +137,7 @@ export function Migrations() {
           cell: (row) => <StateBadge migration={row} />,
           sort: (row) => row.state,
         },
-        { key: "result", header: "Progress", grow: 2.5, cell: (row) => <Result migration={row} /> },
+        { key: "result", header: "Progress", grow: 2.5, cell: (row) => <MigrationResult migration={row} /> },
         textColumn("Cause", (row: Migration) => enumLabel(MigrationCause, row.cause), { width: 104, optional: true }),
         timeColumn("Requested", (row: Migration) => row.meta?.createdAtMs, { optional: true }),
       ]}

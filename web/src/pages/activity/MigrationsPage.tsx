@@ -4,6 +4,7 @@ import { useCan } from "@/api";
 import { Page } from "@/ui";
 
 import { Budgets, NewBudgetButton } from "./Budgets";
+import { MigrationPolicies, NewPolicyButton } from "./MigrationPolicies";
 import { Migrations } from "./Migrations";
 import { Rebalancing } from "./Rebalancing";
 
@@ -15,14 +16,23 @@ export default function MigrationsPage() {
       fill={tab !== "rebalancing"}
       title="Migrations"
       subtitle="Moves of running VMs to other hosts."
-      actions={tab === "budgets" && <NewBudgetButton />}
+      actions={tab === "budgets" ? <NewBudgetButton /> : tab === "policies" && <NewPolicyButton />}
       tabs={[
         { label: "Migrations", href: "/migrations" },
         can("host.read", "") && { label: "Rebalancing and limits", href: "/migrations/rebalancing" },
+        can("host.read", "") && { label: "Policies", href: "/migrations/policies" },
         { label: "Disruption budgets", href: "/migrations/budgets" },
       ]}
     >
-      {tab === "rebalancing" ? <Rebalancing /> : tab === "budgets" ? <Budgets /> : <Migrations />}
+      {tab === "rebalancing" ? (
+        <Rebalancing />
+      ) : tab === "budgets" ? (
+        <Budgets />
+      ) : tab === "policies" ? (
+        <MigrationPolicies />
+      ) : (
+        <Migrations />
+      )}
     </Page>
   );
 }

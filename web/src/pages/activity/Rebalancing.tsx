@@ -41,6 +41,7 @@ function EditLimits({ current: { spec, meta }, onClose }: Closable & { current: 
             streams: spec?.defaults?.streams,
             compression: spec?.defaults?.compression,
             autoConverge: spec?.defaults?.autoConverge,
+            timePerGibMs: spec?.defaults?.timePerGibMs,
             onStall: spec?.defaults?.onStall ?? 0,
             maxDowntimeMs: read.optional(read.bigCount, values.downtime),
             bandwidthBytesPerSecond: read.optional(read.size, values.bandwidth),

@@ -1,11 +1,32 @@
+import { Download, Plus } from "lucide-react";
+
 import { useCan, useRead } from "@/api";
 import { ClusterService, type ClusterStatus, type Member, MemberRole } from "@/gen/berth/v1/cluster_pb";
 import { Consistency } from "@/gen/berth/v1/common_pb";
 import { bytes, count, enumLabel, plural, sentence } from "@/lib/format";
-import { Badge, Card, Code, Grid, Loaded, None, Notice, Page, Progress, Stack, Stat, Table } from "@/ui";
+import {
+  Badge,
+  Button,
+  Card,
+  FieldRow,
+  Grid,
+  Loaded,
+  None,
+  Notice,
+  Page,
+  Progress,
+  Stat,
+  Table,
+  TextField,
+  useFields,
+} from "@/ui";
 
-import { type Closable, ConfirmChange, useOpener } from "../shared/Change";
+import { ChangeForm, type Closable, ConfirmChange, useOpener } from "../shared/Change";
 import { numberColumn, textColumn } from "../shared/Listing";
+import * as read from "../shared/read";
+import { AddController } from "./AddController";
+import { Authority } from "./Authority";
+import { StateBackup } from "./StateBackup";
 
 type Props = Closable & { member: Member };
 
@@ -41,6 +62,39 @@ function Promote({ member, onClose }: Props) {
   );
 }
 
+function Edit({ member, onClose }: Props) {
+  const { values, bind } = useFields({ api: member.apiAddress, raft: member.raftAddress, domain: member.domain });
+  const request = () => {
+    const {
+      api = "",
+      raft = "",
+      domain,
+    } = read.anyOf({
+      api: read.changed(member.apiAddress, read.text(values.api)),
+      raft: read.changed(member.raftAddress, read.text(values.raft)),
+      domain: read.changed(member.domain, values.domain.trim()),
+    });
+    return { id: member.id, apiAddress: api, raftAddress: raft, domain };
+  };
+  return (
+    <ChangeForm
+      title={`Change ${member.name}`}
+      submit="Save"
+      done={`Changed ${member.name}`}
+      method={ClusterService.method.updateMember}
+      request={request}
+      onClose={onClose}
+    >
+      <TextField label="Failure domain" hint="Such as its rack or room." {...bind("domain")} />
+      <FieldRow>
+        <TextField required mono label="Address of its API" {...bind("api")} />
+        <TextField required mono label="Address for controllers" {...bind("raft")} />
+      </FieldRow>
+      <p className="muted">The addresses only tell the others where it listens. A wrong one cuts it off.</p>
+    </ChangeForm>
+  );
+}
+
 function Remove({ member, onClose }: Props) {
   return (
     <ConfirmChange
@@ -55,6 +109,35 @@ function Remove({ member, onClose }: Props) {
       ]}
       onClose={onClose}
     />
+  );
+}
+
+function RaiseVersion({ to, onClose }: Closable & { to: number }) {
+  return (
+    <ConfirmChange
+      title={`Raise the cluster version to ${to}?`}
+      action="Raise"
+      done={`The cluster version is ${to}`}
+      method={ClusterService.method.raiseClusterVersion}
+      request={() => ({ to })}
+      loses={["The way back: older controllers can no longer run this cluster."]}
+      onClose={onClose}
+    >
+      This switches on the features that the updated controllers have brought.
+    </ConfirmChange>
+  );
+}
+
+function Actions({ status: { members, clusterVersion } }: { status: ClusterStatus }) {
+  const opener = useOpener();
+  const to = Math.min(...members.map((member) => member.newestClusterVersion));
+  return (
+    <>
+      {to > clusterVersion && <Button onClick={opener(RaiseVersion, { to })}>Raise the cluster version</Button>}
+      <Button variant="primary" icon={Plus} onClick={opener(AddController, { members })}>
+        Add controller
+      </Button>
+    </>
   );
 }
 
@@ -89,7 +172,7 @@ function Status({ status }: { status: ClusterStatus }) {
   return (
     <>
       {status.warnings.map(({ kind, member, message }) => (
-        <Notice key={kind + member} tone="warn">
+        <Notice key={kind + member + message} tone="warn">
           {sentence(message)}
         </Notice>
       ))}
@@ -136,30 +219,25 @@ function Status({ status }: { status: ClusterStatus }) {
                     onSelect: opener(TransferLeadership, { member }),
                   },
                   !member.voter && { label: "Give it a vote…", onSelect: opener(Promote, { member }) },
+                  { label: "Change…", onSelect: opener(Edit, { member }) },
+                  member.voter &&
+                    member.role !== MemberRole.LEADER && {
+                      label: "Replace…",
+                      onSelect: opener(AddController, { members: status.members, replaces: member }),
+                    },
                   status.members.length > 1 && { label: "Remove…", danger: true, onSelect: opener(Remove, { member }) },
                 ]
               : []
           }
         />
       </Card>
-      {can("cluster.update", "") && (
-        <Card
-          title="Add a controller"
-          description="Three controllers survive the loss of one, and five the loss of two."
-        >
-          <Stack gap={2}>
-            <p>
-              A controller joins with a token, which a session in a browser may not create. This explains the options:
-            </p>
-            <Code label="Command" text="berth cluster member add --help" />
-          </Stack>
-        </Card>
-      )}
+      <Authority />
     </>
   );
 }
 
 export default function ControllersPage() {
+  const [can, opener] = [useCan(), useOpener()];
   // This page matters most when there is no leader, and a controller that fails changes no object.
   const query = useRead(
     ClusterService.method.getStatus,
@@ -167,7 +245,20 @@ export default function ControllersPage() {
     { watch: false, everyMs: 2000 },
   );
   return (
-    <Page title="Controllers" subtitle="They replicate the cluster's state. A majority of the voters must run.">
+    <Page
+      title="Controllers"
+      subtitle="They replicate the cluster's state. A majority of the voters must run."
+      actions={
+        <>
+          {can("cluster.backup", "") && (
+            <Button icon={Download} onClick={opener(StateBackup, {})}>
+              Back up the state
+            </Button>
+          )}
+          {query.data && can("cluster.update", "") && <Actions status={query.data} />}
+        </>
+      }
+    >
       <Loaded query={query}>{(status) => <Status status={status} />}</Loaded>
     </Page>
   );

@@ -65,7 +65,7 @@ export function Configure({ settings, onClose }: Closable & { settings: UpdateSe
       <TextField
         label="Maintenance window"
         placeholder="Any time"
-        hint="In UTC, such as Sat,Sun 22:00-04:00."
+        hint="Such as Sat,Sun 22:00-04:00 Europe/Berlin. Without a time zone, it is in UTC."
         {...bind("window")}
       />
       <FieldRow>

@@ -161,6 +161,11 @@ function TypeDialog({ type, onClose }: TypeDialogProps) {
       />
       <SelectField
         label="Keyboard layout of the guest"
+        hint={
+          (layout === "de" || layout === "fr") &&
+          /[~`^]/.test(text) &&
+          "A dead key is followed by a space. A guest in which that key is not dead shows the space."
+        }
         options={LAYOUT_NAMES}
         value={layout}
         onChange={savedLayout.set}

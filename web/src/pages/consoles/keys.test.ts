@@ -27,14 +27,14 @@ test("the layout decides which keys are pressed", () => {
   ]);
 });
 
-test.each([
-  ["us", ""],
-  ["uk", ""],
-  ["de", "^`"],
-  ["fr", "`~"],
-] as const)("layout %s types all of ASCII but its dead keys", (layout, dead) => {
-  expect(chordsFor(ASCII, layout).missing.join("")).toBe(dead);
-  expect(new Set(positions(ASCII, layout)).size).toBe(ASCII.length - dead.length);
+test.each(["us", "uk", "de", "fr"] as const)("layout %s types all of ASCII", (layout) => {
+  expect(chordsFor(ASCII, layout).missing).toEqual([]);
+  expect(new Set(positions(ASCII, layout)).size).toBe(ASCII.length);
+});
+
+test("a dead key is followed by a space or its letter", () => {
+  expect(positions("^É", "de")).toEqual(["Backquote", "Space", "Equal", "ShiftLeft+KeyE"]);
+  expect(positions("~â", "fr")).toEqual(["AltRight+Digit2", "Space", "BracketLeft", "KeyQ"]);
 });
 
 test("each kind of line break presses Enter once", () => {

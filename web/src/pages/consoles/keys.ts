@@ -74,13 +74,38 @@ function chordOf(character: string, layout: Layout): Key[] | undefined {
   return undefined;
 }
 
-/** For each character, the keys to hold together; and the characters that the layout cannot type. */
+const dead = (keysym: number, code: string, ...held: Key[]) => [...held, { keysym, code }];
+
+/** A dead key types its sign with a space after it, and its accent with one of the letters. */
+const DEAD_KEYS: Partial<Record<Layout, { sign: string; accented: string; chord: Key[] }[]>> = {
+  de: [
+    { sign: "^", accented: "âêîôû", chord: dead(0xfe52, "Backquote") },
+    { sign: "`", accented: "àèìòù", chord: dead(0xfe50, "Equal", SHIFT) },
+    // With a space, this one gives different signs in Linux and Windows.
+    { sign: "", accented: "áéíóú", chord: dead(0xfe51, "Equal") },
+  ],
+  fr: [
+    { sign: "^", accented: "âêîôû", chord: dead(0xfe52, "BracketLeft") },
+    { sign: "", accented: "äëïöü", chord: dead(0xfe57, "BracketLeft", SHIFT) },
+    { sign: "~", accented: "", chord: dead(0xfe53, "Digit2", ALT_GRAPH) },
+    { sign: "`", accented: "", chord: dead(0xfe50, "Digit7", ALT_GRAPH) },
+  ],
+};
+
+function withDeadKey(character: string, layout: Layout): Key[][] | undefined {
+  const key = DEAD_KEYS[layout]?.find(({ sign, accented }) => (sign + accented).includes(character.toLowerCase()));
+  const second = chordOf(key?.sign === character ? " " : character.normalize("NFD").charAt(0), layout);
+  return key && second && [key.chord, second];
+}
+
+/** For each stroke, the keys to hold together; and the characters that the layout cannot type. */
 export function chordsFor(text: string, layout: Layout): { chords: Key[][]; missing: string[] } {
   const chords: Key[][] = [];
   const missing = new Set<string>();
   for (const character of text.replace(/\r\n?/g, "\n")) {
     const chord = chordOf(character, layout);
-    if (chord) chords.push(chord);
+    const strokes = chord ? [chord] : withDeadKey(character, layout);
+    if (strokes) chords.push(...strokes);
     else missing.add(character);
   }
   return { chords, missing: [...missing] };

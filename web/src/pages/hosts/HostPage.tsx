@@ -1,8 +1,9 @@
 import { useParams } from "wouter";
 
 import { call, useAction, useCan, useRead, writeTo } from "@/api";
-import { Accelerator, ConditionStatus } from "@/gen/berth/v1/common_pb";
-import { DrainService, DrainState } from "@/gen/berth/v1/drain_pb";
+import { BrowseService } from "@/gen/berth/v1/browse_pb";
+import { Accelerator } from "@/gen/berth/v1/common_pb";
+import { DrainService } from "@/gen/berth/v1/drain_pb";
 import { BmcCheck } from "@/gen/berth/v1/failover_pb";
 import { HistoryService } from "@/gen/berth/v1/history_pb";
 import { type Host, HostService, Liveness, type Orphan, type PciDevice } from "@/gen/berth/v1/host_pb";
@@ -15,6 +16,7 @@ import { Button, Card, Conditions, Grid, Labels, Loaded, Notice, Page, Propertie
 import { Outage } from "../cluster/Outage";
 import { useOpener } from "../shared/Change";
 import { ActionsMenu, someOf, textColumn } from "../shared/Listing";
+import { ObjectProblems } from "../shared/ObjectProblems";
 import { EventTable } from "../vms/Events";
 import { Usage } from "../vms/Usage";
 import { VmTable } from "../vms/VmTable";
@@ -155,7 +157,7 @@ function Events({ name }: { name: string }) {
   );
 }
 
-function Silence({ host }: { host: Host }) {
+function NoHeartbeats({ host }: { host: Host }) {
   return (
     <Notice tone={host.liveness === Liveness.LOST ? "bad" : "warn"} title="No heartbeats">
       The host became {enumLabel(Liveness, host.liveness).toLowerCase()} <Time ms={host.livenessSinceMs} />. Its VMs may
@@ -172,16 +174,12 @@ export default function HostPage() {
   const drain = useRead(DrainService.method.getDrain, { host: name }).data?.drain;
   const host = query.data?.host;
   const isAppliance = !!host?.inventory?.versions.some((version) => version.startsWith("berth-system "));
-  const problem =
-    host?.conditions.find(({ kind, status }) => kind === "Overbooked" && status === ConditionStatus.TRUE)?.message ??
-    "";
-  const state = host && {
-    name,
-    liveness: host.liveness,
-    cordoned: host.cordoned,
-    draining: drain?.state === DrainState.RUNNING,
-    problem,
-  };
+  // Its row of the list, so that both agree. Zone and rack narrow the search, which also finds similar names.
+  const rows = useRead(
+    BrowseService.method.searchHosts,
+    host && { text: name, zone: host.zone, rack: host.rack, limit: 2000 },
+  );
+  const state = rows.data?.hosts.find((row) => row.name === name);
   const buttons = state ? [maintenance.cordon(state), maintenance.drain(state)].filter((button) => !!button) : [];
   const content = (shown: Host) => {
     if (tab === "vms") return <VmTable fill filter={{ host: name }} />;
@@ -190,12 +188,8 @@ export default function HostPage() {
     if (tab === "events") return <Events name={name} />;
     return (
       <>
-        {shown.liveness !== Liveness.ALIVE && <Silence host={shown} />}
-        {problem && (
-          <Notice tone="warn" title="Overbooked">
-            {sentence(problem)}
-          </Notice>
-        )}
+        {shown.liveness !== Liveness.ALIVE && <NoHeartbeats host={shown} />}
+        <ObjectProblems kind="host" object={name} />
         {drain && shown.cordoned && <DrainProgress drain={drain} />}
         <Overview host={shown} />
       </>

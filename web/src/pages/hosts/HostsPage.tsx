@@ -3,28 +3,17 @@ import { useCallback, useState } from "react";
 
 import { useCan, useRead } from "@/api";
 import { BrowseService, HostOrder, type HostRow, type SearchHostsRequest } from "@/gen/berth/v1/browse_pb";
+import { PoolService } from "@/gen/berth/v1/pool_pb";
 import { plural } from "@/lib/format";
 import { setSearchParams, useSettled } from "@/lib/hooks";
 import { windowFor } from "@/lib/rows";
-import {
-  Button,
-  Code,
-  Dialog,
-  Empty,
-  Loaded,
-  None,
-  Page,
-  SearchInput,
-  Segmented,
-  Stack,
-  Toolbar,
-  useSearchParam,
-  VirtualTable,
-} from "@/ui";
+import { Button, Empty, Loaded, None, Page, SearchInput, Segmented, Toolbar, useSearchParam, VirtualTable } from "@/ui";
 
-import { type Closable, useOpener } from "../shared/Change";
+import { useOpener } from "../shared/Change";
 import { HostLink, NoMatch } from "../shared/Listing";
 import { useMaintenance } from "./actions";
+import { AddHost } from "./AddHost";
+import { CpuLoad, MEASURED, MemoryLoad, SpaceUsed, useLoad } from "./load";
 import { CpuMeter, HostBadge, MemoryMeter } from "./status";
 
 const WINDOW = 150;
@@ -54,21 +43,6 @@ function useHostWindow(filter: Partial<Pick<SearchHostsRequest, "text" | "needsA
   return { query, rows: { count: query.data?.total ?? 0, rowAt, onRange, resetKey } };
 }
 
-function AddHost({ onClose }: Closable) {
-  return (
-    <Dialog title="Add a host" onClose={onClose} footer={<Button onClick={onClose}>Done</Button>}>
-      <Stack>
-        <p>
-          A host joins with a token, which a session in a browser may not create. Run this where you have the command
-          line:
-        </p>
-        <Code label="Command" text="berth host add" />
-        <p>It prints the command to run on the new machine. The host then appears here by itself.</p>
-      </Stack>
-    </Dialog>
-  );
-}
-
 export default function HostsPage() {
   const [can, opener, maintenance] = [useCan(), useOpener(), useMaintenance()];
   const [search, setSearch] = useSearchParam("q");
@@ -83,6 +57,9 @@ export default function HostsPage() {
     descending: order.descending,
   };
   const { query, rows } = useHostWindow(filter);
+  const load = useLoad().data?.hosts ?? [];
+  const loadOf = (host: HostRow) => load.filter(({ name }) => name === host.name);
+  const disks = useRead(PoolService.method.getPool, { name: "local" }, MEASURED).data?.pool?.hosts;
   const add = can("host.add", "") && (
     <Button variant="primary" icon={Plus} onClick={opener(AddHost, {})}>
       Add host
@@ -139,23 +116,41 @@ export default function HostsPage() {
                 {
                   key: "location",
                   header: "Zone and rack",
+                  grow: 1.3,
                   sortable: true,
                   optional: true,
                   cell: (host) => [host.zone, host.rack].filter(Boolean).join(" / ") || <None />,
                 },
                 {
                   key: "cpu",
-                  header: "CPU threads booked",
+                  header: "CPU booked",
                   sortable: true,
-                  grow: 1.5,
+                  grow: 1.1,
                   cell: (host) => <CpuMeter bookings={host.bookings} />,
                 },
                 {
                   key: "memory",
                   header: "Memory booked",
                   sortable: true,
-                  grow: 1.8,
+                  grow: 1.4,
                   cell: (host) => <MemoryMeter bookings={host.bookings} />,
+                },
+                { key: "load", header: "CPU load", grow: 0.8, cell: (host) => <CpuLoad hosts={loadOf(host)} /> },
+                {
+                  key: "used",
+                  header: "Memory in use",
+                  grow: 1.4,
+                  optional: true,
+                  cell: (host) => <MemoryLoad hosts={loadOf(host)} />,
+                },
+                {
+                  key: "disks",
+                  header: "Local disks",
+                  grow: 1.4,
+                  optional: true,
+                  cell: ({ name }) => (
+                    <SpaceUsed label="Local disks" space={disks?.find(({ host }) => host === name)?.space} />
+                  ),
                 },
                 { key: "vms", header: "VMs", sortable: true, width: 72, align: "end", cell: (host) => host.vms },
               ]}
@@ -166,8 +161,8 @@ export default function HostsPage() {
                 ) : isFiltered ? (
                   "No host needs attention"
                 ) : (
-                  <Empty icon={Server} title="No hosts" command="berth host add">
-                    VMs need a host to run on. This prints the command with which a machine joins.
+                  <Empty icon={Server} title="No hosts" action={add}>
+                    VMs need a host to run on.
                   </Empty>
                 )
               }

@@ -1,15 +1,26 @@
 import { useLocation } from "wouter";
 
-import { call, useAction, useCan, writeTo } from "@/api";
+import { call, step, useAction, useCan, useRead, writeTo } from "@/api";
 import { FailoverService, PowerAction } from "@/gen/berth/v1/failover_pb";
 import { type Host, HostService, Liveness, type Orphan } from "@/gen/berth/v1/host_pb";
 import { TaintEffect } from "@/gen/berth/v1/rules_pb";
 import { labelsInput, plural } from "@/lib/format";
-import { CheckField, ChoiceField, FieldRow, type MenuItem, SelectField, TextField, toast, useFields } from "@/ui";
+import {
+  CheckField,
+  ChoiceField,
+  FieldRow,
+  FormDialog,
+  type MenuItem,
+  SelectField,
+  TextField,
+  toast,
+  useFields,
+} from "@/ui";
 
 import { ChangeForm, type Closable, ConfirmChange, useOpener } from "../shared/Change";
-import { CountField, LabelsField, Repeated, SecretField } from "../shared/fields";
+import { CountField, LabelsField, Repeated } from "../shared/fields";
 import * as read from "../shared/read";
+import { useTypedSecret } from "../shared/typedSecret";
 import { CancelDrain, StartDrain } from "./Drain";
 
 type Props = Closable & { host: Host };
@@ -102,34 +113,40 @@ function SetBmc({ host, onClose }: Props) {
   const bmc = host.failover?.bmc;
   const { values, bind } = useFields({
     url: bmc?.url ?? "",
-    secret: bmc?.secret ?? "",
     fingerprint: bmc?.fingerprint ?? "",
   });
   const { write, name } = target(host);
+  const secret = useTypedSecret(`bmc-${name}`, bmc?.secret);
+  const request = read.attempt(() => ({
+    write,
+    host: name,
+    url: read.text(values.url),
+    secret: read.text(secret.reference),
+    fingerprint: values.fingerprint.trim(),
+  }));
+  const save = async () => {
+    await secret.store();
+    await call(FailoverService.method.setBmc, read.need(request));
+  };
   return (
-    <ChangeForm
+    <FormDialog
       title={`Set the BMC of ${name}`}
       submit="Save"
       done="Saved the BMC; the leader checks it now"
-      method={FailoverService.method.setBmc}
-      request={() => ({
-        write,
-        host: name,
-        url: read.text(values.url),
-        secret: read.text(values.secret),
-        fingerprint: values.fingerprint.trim(),
-      })}
+      invalid={!request}
+      equivalent={[request && step(FailoverService.method.setBmc, request)]}
+      onSubmit={save}
       onClose={onClose}
     >
       <TextField label="URL" mono required hint="https://ADDRESS for Redfish, or ipmi://ADDRESS." {...bind("url")} />
-      <SecretField label="Secret" required hint="It contains USER:PASSWORD." {...bind("secret")} />
+      {secret.field("Login", "As USER:PASSWORD.")}
       <TextField
         label="SHA-256 of its certificate"
         mono
         hint="Empty if an authority that the controllers trust has signed it."
         {...bind("fingerprint")}
       />
-    </ChangeForm>
+    </FormDialog>
   );
 }
 
@@ -151,6 +168,7 @@ function RemoveBmc({ host, onClose }: Props) {
 function SwitchPower({ host, onClose }: Props) {
   const { values, bind } = useFields({ action: PowerAction.ON });
   const { name } = target(host);
+  const power = useRead(FailoverService.method.getPower, { host: name }, { watch: false, forget: true }).data;
   const cuts = values.action !== PowerAction.ON;
   return (
     <ConfirmChange
@@ -166,6 +184,7 @@ function SwitchPower({ host, onClose }: Props) {
     >
       <ChoiceField
         label="Action"
+        hint={power && `The machine is ${power.isOff ? "off" : "on"} now.`}
         options={[
           { value: PowerAction.ON, label: "On" },
           { value: PowerAction.OFF, label: "Off" },

@@ -1,4 +1,4 @@
-import { Disc3, Download, Upload } from "lucide-react";
+import { Cloud, Disc3, Download, Upload } from "lucide-react";
 
 import { useCan, useReadAll } from "@/api";
 import { type Image, ImageService } from "@/gen/berth/v1/image_pb";
@@ -9,7 +9,9 @@ import { Button, Card, Empty, Labels, Page, Row } from "@/ui";
 import { JobProgress } from "../activity/jobs";
 import { useOpener } from "../shared/Change";
 import { CREATED, Listing, nameColumn, numberColumn, textColumn } from "../shared/Listing";
+import { CloudImage } from "./CloudImage";
 import { DeleteImage, ImportImage, UploadImage, UploadProgress } from "./dialogs";
+import { kindOf } from "./kind";
 import { mayChangeImage, ownerOf } from "./owner";
 import { ImageBadge, isImporting, isUploading, verifiedCopies } from "./status";
 import { useUploads } from "./uploads";
@@ -27,6 +29,9 @@ export default function ImagesPage() {
   const query = useReadAll(ImageService.method.listImages, { includeUnfinished: true }, (page) => page.images);
   const actions = mayImport && (
     <Row>
+      <Button icon={Cloud} onClick={opener(CloudImage, {})}>
+        Get a cloud image
+      </Button>{" "}
       <Button icon={Upload} onClick={opener(UploadImage, {})}>
         Upload
       </Button>
@@ -58,6 +63,9 @@ export default function ImagesPage() {
         columns={[
           nameColumn((image: Image) => path("images", image.meta?.name)),
           { key: "state", header: "State", width: 130, cell: (image) => <ImageBadge image={image} /> },
+          textColumn("Kind", (image: Image) => ({ cd: "CD", disk: "Disk", unknown: "" })[kindOf(image) ?? "unknown"], {
+            width: 76,
+          }),
           textColumn("Available to", (image: Image) => ownerOf(image) || "All projects"),
           { key: "detail", header: "Details", grow: 2.5, cell: (image) => <Detail image={image} /> },
           numberColumn("Disk size", (image: Image) => image.spec?.virtualSizeBytes, bytes),

@@ -10,15 +10,22 @@ import { ChangeForm, type Closable, ConfirmChange } from "../shared/Change";
 import { LabelsField, named, NameField, SecretField, useFirstProject } from "../shared/fields";
 import * as read from "../shared/read";
 import { isTemporary, ownedBy, ownerOf } from "./owner";
-import { startUpload, stopUpload, type Upload, useUploads } from "./uploads";
+import { startUpload, stopUpload, useUploads } from "./uploads";
 
-/** The owner with which a form begins: the cluster, if the account may give it images. */
-function useFirstOwner(): string {
-  const [can, project] = [useCan(), useFirstProject("volume.create")];
-  return can("image.update", "") ? "" : project;
+export interface ImageFormProps extends Closable {
+  /** Of the VM for which the image is meant. */
+  project?: string;
+  /** Gets the name when the import has begun. */
+  after?: (name: string) => void;
 }
 
-function OwnerField(props: { value: string; onChange: (value: string) => void }) {
+/** The owner with which a form begins: the cluster, if the account may give it images. */
+export function useFirstOwner(wanted?: string): string {
+  const [can, project] = [useCan(), useFirstProject("volume.create")];
+  return can("image.update", "") ? "" : (wanted ?? project);
+}
+
+export function OwnerField(props: { value: string; onChange: (value: string) => void }) {
   const cluster = useCan()("image.update", "") ? [{ value: "", label: "All projects" }] : [];
   const projects = useProjects("volume.create").map((value) => ({ value, label: `Project ${value}` }));
   const hint = props.value
@@ -98,7 +105,7 @@ export function ImportImage({ onClose }: Closable) {
   );
 }
 
-export function UploadProgress({ upload }: { upload: Upload }) {
+export function UploadProgress({ upload }: { upload: { step: string; doneBytes: number; totalBytes: number } }) {
   const { doneBytes, totalBytes } = upload;
   if (totalBytes === 0) return <Progress label={upload.step} />;
   return (
@@ -107,11 +114,11 @@ export function UploadProgress({ upload }: { upload: Upload }) {
 }
 
 /** The name of an image may have dots between its parts. */
-function imageNameError(name: string): string | undefined {
+export function imageNameError(name: string): string | undefined {
   return nameError(name.replace(/(?<=[a-z0-9])\.(?=[a-z0-9])/g, "-"));
 }
 
-function readName(name: string): string {
+export function readName(name: string): string {
   return read.text(imageNameError(name) ? "" : name);
 }
 
@@ -126,8 +133,8 @@ function nameOfFile(file: File): string {
 }
 
 /** With `image`, it resumes the upload of that image. */
-export function UploadImage({ image, onClose }: Closable & { image?: Image }) {
-  const owner = useFirstOwner();
+export function UploadImage({ image, project, after, onClose }: ImageFormProps & { image?: Image }) {
+  const owner = useFirstOwner(project);
   const { values, bind, set } = useFields({
     owner,
     name: image?.meta?.name ?? "",
@@ -161,7 +168,7 @@ export function UploadImage({ image, onClose }: Closable & { image?: Image }) {
             keep: request.keep,
           }),
       ]}
-      onSubmit={() => startUpload(read.need(request))}
+      onSubmit={() => startUpload(read.need(request)).then(() => after?.(values.name))}
       onClose={onClose}
     >
       <FileField

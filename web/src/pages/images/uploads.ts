@@ -29,7 +29,7 @@ export function stopUpload(name: string): void {
     ?.stop();
 }
 
-function receiverOf(job: string, signal: AbortSignal): Receiver {
+export function receiverOf(job: string, signal: AbortSignal): Receiver {
   const isRunning = async (waitMs: number) =>
     (await call(JobService.method.getJob, { name: job, waitMs }, { signal })).job?.phase === JobPhase.RUNNING;
   return {

@@ -11,6 +11,7 @@ import {
   NodePoolSchema,
   NodeRangeSchema,
 } from "@/gen/berth/v1/guest_cluster_pb";
+import { download } from "@/lib/download";
 import { duration, plural, sizeInput } from "@/lib/format";
 import { Confirm, FieldRow, FormDialog, type MenuItem, Notice, SelectField, useFields } from "@/ui";
 
@@ -163,16 +164,6 @@ function Upgrade({ cluster, onClose }: Props) {
   );
 }
 
-function download(name: string, text: string): void {
-  const link = Object.assign(document.createElement("a"), {
-    href: URL.createObjectURL(new Blob([text], { type: "application/yaml" })),
-    download: name,
-  });
-  link.click();
-  // The browser reads the data after the click has returned.
-  setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
-}
-
 function Kubeconfig({ cluster: { meta }, onClose }: Props) {
   const { values, bind } = useFields({ days: 30 });
   return (
@@ -181,7 +172,7 @@ function Kubeconfig({ cluster: { meta }, onClose }: Props) {
       submit="Download"
       method={GuestClusterService.method.getKubeconfig}
       request={() => ({ project: meta?.project, name: meta?.name, validForMs: BigInt(values.days * DAY_MS) })}
-      after={({ kubeconfig }) => download(`${meta?.name}.kubeconfig`, kubeconfig)}
+      after={({ kubeconfig }) => download(`${meta?.name}.kubeconfig`, [kubeconfig])}
       onClose={onClose}
     >
       <SelectField

@@ -1,18 +1,24 @@
-import { LogIn } from "lucide-react";
 import { useEffect, useState } from "react";
 import { Link } from "wouter";
 
-import { useRead, useSubmit } from "@/api";
+import { useRead } from "@/api";
 import { sessionWasEnded, token } from "@/api/connection";
 import { Logo } from "@/app/Logo";
 import { LoginService } from "@/gen/berth/v1/session_pb";
 import { useStore } from "@/lib/store";
-import { Button, Code, ErrorNotice, Loading, Notice, TextField, useTitle } from "@/ui";
+import { Code, ErrorNotice, Loading, Notice, TextField, useTitle } from "@/ui";
 
-import { logInFromAddress, logInWithToken, startSingleSignOn } from "./login";
+import { logIn, logInFromAddress, startSingleSignOn } from "./login";
 import "./LoginPage.css";
+import { windowProof } from "./proofs";
+import { ByPasskey, ByPassword, BySingleSignOn, ProofForm } from "./ways";
 
-export function LoginPage() {
+interface Props {
+  /** The account whose form waits behind the login. */
+  draftOf: string | undefined;
+}
+
+export function LoginPage({ draftOf }: Props) {
   useTitle("Log in");
   const [address, setAddress] = useState<{ busy: boolean; error?: unknown }>({ busy: false });
   useEffect(() => {
@@ -33,55 +39,50 @@ export function LoginPage() {
       <Logo />
       <div className="card">
         <h1>Log in</h1>
-        {address.busy ? <Loading text="Logging in…" /> : <Choices addressError={address.error} />}
+        {address.busy ? <Loading text="Logging in…" /> : <Choices draftOf={draftOf} addressError={address.error} />}
       </div>
       <p className="muted">{location.host}</p>
     </main>
   );
 }
 
-function Choices({ addressError }: { addressError: unknown }) {
+function Choices({ addressError, draftOf }: Props & { addressError: unknown }) {
   const options = useRead(LoginService.method.getLoginOptions, {});
   const wasEnded = useStore(sessionWasEnded);
   const hasSession = useStore(token) !== "";
   const [apiToken, setApiToken] = useState("");
-  const { formRef, ...withToken } = useSubmit(() => logInWithToken(apiToken));
-  const signOn = useSubmit(startSingleSignOn);
-  const hasSignOn = options.data?.singleSignOn ?? false;
+  const { passwords, singleSignOn } = options.data ?? {};
   return (
     <>
-      {wasEnded && <Notice>Your session has expired or was ended. Log in again to continue.</Notice>}
+      {(wasEnded || draftOf) && (
+        <Notice>
+          Your session has expired or was ended. Log in again to continue.
+          {draftOf && ` The open form is kept for ${draftOf}.`}
+        </Notice>
+      )}
       <ErrorNotice error={addressError ?? options.error} />
       {hasSession && (
         <p>
           This browser is still logged in. <Link href="/">Continue to the overview</Link>
         </p>
       )}
-      {hasSignOn && (
-        <Button variant="primary" icon={LogIn} busy={signOn.busy} onClick={signOn.run}>
-          Log in with single sign-on
-        </Button>
+      {singleSignOn && (
+        <BySingleSignOn verb="Log in" start={draftOf ? () => windowProof().then(logIn) : startSingleSignOn} />
       )}
-      <section>
-        <h2>With the command line</h2>
-        <p className="muted">Run this where you use berth. It opens the console, logged in as you.</p>
+      {passwords && <ByPassword verb="Log in" onProof={logIn} />}
+      {passwords && <ByPasskey verb="Log in" onProof={logIn} />}
+      <details open={passwords === false}>
+        <summary>Other ways to log in</summary>
+        <p className="muted">Ask an administrator for an invitation, or run this where you use berth.</p>
         <Code text="berth web" label="Command" />
-      </section>
-      <div className="login-or">or</div>
-      <form
-        ref={formRef}
-        className="form"
-        onSubmit={(event) => {
-          event.preventDefault();
-          withToken.run();
-        }}
-      >
-        <TextField required mono type="password" label="API token" value={apiToken} onChange={setApiToken} />
-        <ErrorNotice error={withToken.error} />
-        <Button type="submit" variant={hasSignOn ? undefined : "primary"} busy={withToken.busy}>
-          Log in
-        </Button>
-      </form>
+        <div className="login-or">or</div>
+        <ProofForm
+          submit="Log in with the token"
+          onSubmit={() => logIn({ proof: { case: "apiToken", value: apiToken.trim() } })}
+        >
+          <TextField required mono type="password" label="API token" value={apiToken} onChange={setApiToken} />
+        </ProofForm>
+      </details>
     </>
   );
 }

@@ -1,19 +1,22 @@
-import { CircleCheck, Plus } from "lucide-react";
+import { Plus } from "lucide-react";
 import { Link } from "wouter";
 
 import { useCan, useProject, useRead } from "@/api";
-import { type Attention, BrowseService, type Finding, type GetSummaryResponse } from "@/gen/berth/v1/browse_pb";
+import { BrowseService, type Finding, type GetSummaryResponse } from "@/gen/berth/v1/browse_pb";
 import { ClusterService, type ClusterStatus } from "@/gen/berth/v1/cluster_pb";
 import { Consistency } from "@/gen/berth/v1/common_pb";
 import { HistoryService, ObjectKind } from "@/gen/berth/v1/history_pb";
 import { ImageService } from "@/gen/berth/v1/image_pb";
 import { VmPhase } from "@/gen/berth/v1/vm_pb";
-import { bytes, count, enumLabel, localTimes, plural, roundSizes, sentence, words } from "@/lib/format";
+import { bytes, count, enumLabel, plural, words } from "@/lib/format";
 import { hostPath, vmPath } from "@/lib/paths";
+import { NoLoginNotice } from "@/pages/account/NoLoginNotice";
 import { phaseTone } from "@/pages/vms/phase";
-import { Card, Code, Empty, Grid, LinkButton, Loaded, Meter, Page, Stack, Stat, Time, TONE_ICONS } from "@/ui";
+import { Card, Grid, LinkButton, Loaded, Meter, Page, Stack, Stat, Time } from "@/ui";
 
 import { hasTellingName, requestedChanges } from "./changes";
+import { InUse } from "./InUse";
+import { NeedsAttention } from "./NeedsAttention";
 import "./OverviewPage.css";
 
 export default function OverviewPage() {
@@ -30,7 +33,9 @@ export default function OverviewPage() {
   );
   return (
     <Page title="Overview" subtitle={project && `Project ${project}`} actions={create}>
-      {!query.data && cluster && cluster.warnings.length > 0 && <NeedsAttention groups={[]} cluster={cluster} />}
+      <NoLoginNotice />
+      {/* Without a leader there is no summary, but there are problems. */}
+      {!query.data && (query.error || cluster?.leader === "") && <NeedsAttention />}
       <Loaded query={query}>
         {(summary) => (
           <>
@@ -38,11 +43,12 @@ export default function OverviewPage() {
             <div className="overview">
               <Stack>
                 {summary.vms === 0 && create && <FirstSteps hasHosts={summary.hosts?.total !== 0} />}
-                <NeedsAttention groups={summary.attention} cluster={cluster} />
+                <NeedsAttention />
                 {can("history.read", project) && <RecentChanges project={project} />}
               </Stack>
               <Stack>
                 <Phases summary={summary} />
+                {!!summary.hosts?.alive && <InUse alive={summary.hosts.alive} />}
                 <Capacity summary={summary} />
               </Stack>
             </div>
@@ -93,80 +99,10 @@ function Figures({ summary, cluster }: { summary: GetSummaryResponse; cluster: C
   );
 }
 
-const LISTS: Partial<Record<ObjectKind, string>> = {
-  [ObjectKind.VM]: "/vms?status=attention",
-  [ObjectKind.HOST]: "/hosts?show=attention",
-  [ObjectKind.DRAIN]: "/hosts",
-  [ObjectKind.IMAGE]: "/images",
-  [ObjectKind.VOLUME]: "/volumes",
-  [ObjectKind.SNAPSHOT]: "/snapshots",
-  [ObjectKind.POOL]: "/pools",
-  [ObjectKind.CEPH]: "/ceph",
-  [ObjectKind.JOB]: "/jobs",
-  [ObjectKind.MIGRATION]: "/migrations",
-  [ObjectKind.NETWORK]: "/networks",
-  [ObjectKind.GUEST_CLUSTER]: "/kube",
-  [ObjectKind.PROJECT]: "/projects",
-  [ObjectKind.CLUSTER_MOBILITY]: "/failover",
-};
-
 function ObjectName({ kind, project, name }: { kind: ObjectKind } & Pick<Finding, "project" | "name">) {
   if (kind === ObjectKind.VM) return <Link href={vmPath(project, name)}>{name}</Link>;
   if (kind === ObjectKind.HOST || kind === ObjectKind.DRAIN) return <Link href={hostPath(name)}>{name}</Link>;
   return hasTellingName(kind) && <strong>{name}</strong>;
-}
-
-type Group = Pick<Attention, "kind" | "reason" | "critical" | "title" | "count"> & {
-  first: Pick<Finding, "project" | "name" | "message">[];
-};
-
-const FINDINGS_SHOWN = 3;
-
-function NeedsAttention({ groups, cluster }: { groups: readonly Group[]; cluster: ClusterStatus | undefined }) {
-  const ofControllers = (cluster?.warnings ?? []).map(({ kind, member, message }) => ({
-    kind: ObjectKind.UNSPECIFIED,
-    reason: kind + member,
-    critical: !cluster?.leader,
-    title: `${member ? `Controller ${member}` : "Controllers"}: ${words(kind).toLowerCase()}`,
-    count: 1,
-    first: [{ project: "", name: "", message }],
-  }));
-  const all = [...groups, ...ofControllers].toSorted((a, b) => Number(b.critical) - Number(a.critical));
-  return (
-    <Card flush title="Needs attention">
-      {all.length === 0 && (
-        <Empty icon={CircleCheck} title="All is well">
-          VMs that fail or wait, lost hosts and failed jobs would appear here.
-        </Empty>
-      )}
-      {all.map(({ kind, reason, critical, title, count: total, first }) => {
-        const tone = critical ? "bad" : "warn";
-        const Icon = TONE_ICONS[tone];
-        const list = LISTS[kind];
-        return (
-          <div key={`${kind} ${reason}`} className="attention" data-tone={tone}>
-            <Icon role="img" aria-label={critical ? "Critical" : "Warning"} />
-            <div>
-              <h3>{title}</h3>
-              {first.slice(0, FINDINGS_SHOWN).map(({ project, name, message }) => (
-                <p key={`${project}/${name}`} title={message}>
-                  <ObjectName kind={kind} project={project} name={name} />
-                  {name && hasTellingName(kind) && " · "}
-                  {sentence(localTimes(roundSizes(message)))}
-                </p>
-              ))}
-              {total > FINDINGS_SHOWN && <p>and {count(total - FINDINGS_SHOWN)} more</p>}
-            </div>
-            {list && (
-              <LinkButton small href={list}>
-                Show
-              </LinkButton>
-            )}
-          </div>
-        );
-      })}
-    </Card>
-  );
 }
 
 function FirstSteps({ hasHosts }: { hasHosts: boolean }) {
@@ -175,9 +111,8 @@ function FirstSteps({ hasHosts }: { hasHosts: boolean }) {
     <Card title="Get started">
       <ol className="first-steps">
         <li data-done={hasHosts || undefined}>
-          <strong>Add a host</strong>
-          <p className="muted">{hasHosts ? "Done." : "This command prints what to run on the new machine."}</p>
-          {!hasHosts && <Code text="berth host add NAME" label="Command" />}
+          <Link href="/hosts">Add a host</Link>
+          <p className="muted">{hasHosts ? "Done." : "You get a command to run on the new machine."}</p>
         </li>
         <li data-done={images?.length ? true : undefined}>
           <Link href="/images">Import an image</Link>

@@ -1,11 +1,12 @@
 import { call, useCan, useRead, useSession, writeTo } from "@/api";
 import { LoginMethod, SessionService, type WebSession } from "@/gen/berth/v1/session_pb";
+import { enumLabel } from "@/lib/format";
 import { logOut } from "@/pages/login/login";
 import { Badge, Button, type Column, Confirm, Loaded, None, Page, Row, Table, Time, useDialog } from "@/ui";
 
 function loginMethod({ method, apiToken }: WebSession): string {
   if (method === LoginMethod.TOKEN) return `API token ${apiToken}`;
-  return method === LoginMethod.SINGLE_SIGN_ON ? "Single sign-on" : "Link";
+  return method === LoginMethod.SINGLE_SIGN_ON ? "Single sign-on" : enumLabel(LoginMethod, method);
 }
 
 export default function SessionsPage() {

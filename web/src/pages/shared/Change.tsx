@@ -2,7 +2,7 @@
 import type { DescMessage, DescMethodUnary, MessageInitShape, MessageShape } from "@bufbuild/protobuf";
 import type { ComponentProps, ComponentType } from "react";
 
-import { call, showWarnings, step } from "@/api";
+import { call, step } from "@/api";
 import { Confirm, FormDialog, useDialog } from "@/ui";
 
 import { attempt } from "./read";
@@ -25,7 +25,6 @@ function prepare<I extends DescMessage, O extends DescMessage>({ method, request
     equivalent: [input && step(method, input)],
     send: async () => {
       const answer = await call(method, request());
-      showWarnings(answer);
       after?.(answer);
     },
   };

@@ -8,6 +8,8 @@ import { nameError, parseCount, parseLabels, sizeError } from "@/lib/format";
 import { useSettled } from "@/lib/hooks";
 import { Button, IconButton, SelectField, TextField } from "@/ui";
 
+import { attempt } from "./read";
+import { type SelectorForm, selectorOf } from "./selector";
 import "./shared.css";
 
 type Props = Omit<ComponentProps<typeof TextField>, "label"> & { label?: string };
@@ -29,6 +31,28 @@ export function CountField(props: Labelled) {
 export function LabelsField(props: Props) {
   const error = !parseLabels(props.value) && "Write each label once as key=value, separated by commas.";
   return <TextField label="Labels" mono placeholder="key=value, …" error={error} {...props} />;
+}
+
+interface SelectorProps {
+  of: string;
+  hint?: string;
+  rule: SelectorForm;
+  change: (rule: SelectorForm) => void;
+}
+
+export function SelectorField({ of, hint, rule, change }: SelectorProps) {
+  const error = !attempt(() => selectorOf(rule)) && "Write key=a|b, key!=a, key>1, key or !key, separated by commas.";
+  return (
+    <TextField
+      mono
+      label={`${of} with`}
+      placeholder="key=value"
+      hint={hint}
+      error={error}
+      value={rule.labels}
+      onChange={(labels) => change({ ...rule, labels })}
+    />
+  );
 }
 
 export function named(names: readonly string[]) {

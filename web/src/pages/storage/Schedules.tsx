@@ -1,7 +1,7 @@
 // The backup schedules of a pool. Each change is one of the pool.
 import { Plus } from "lucide-react";
 
-import { call, showWarnings, step, useCan, useProjects, writeTo } from "@/api";
+import { call, step, useCan, useProjects, writeTo } from "@/api";
 import { type BackupSchedule, PoolService, type StoragePool } from "@/gen/berth/v1/pool_pb";
 import { nameError } from "@/lib/format";
 import {
@@ -51,7 +51,7 @@ function EditSchedule({ pool, schedule, onClose }: Closable & { pool: StoragePoo
       invalid={!request || isTaken}
       // The command for this request is the one that creates a schedule.
       {...(!schedule && { equivalent: [request && step(PoolService.method.updatePool, request)] })}
-      onSubmit={async () => showWarnings(await call(PoolService.method.updatePool, read.need(request)))}
+      onSubmit={() => call(PoolService.method.updatePool, read.need(request))}
       onClose={onClose}
     >
       {!schedule && (
@@ -83,13 +83,18 @@ function EditSchedule({ pool, schedule, onClose }: Closable & { pool: StoragePoo
           {...bind("every")}
         />
         <TextField
-          label="At (UTC)"
+          label="At"
           required
           hint="Weekly backups are on Sundays."
           error={parseTime(values.at) === undefined && "Write a time from 00:00 to 23:59."}
           {...bind("at")}
         />
       </FieldRow>
+      <SelectField
+        label="Time zone"
+        options={named([...new Set(["UTC", ...Intl.supportedValuesOf("timeZone")])])}
+        {...bind("timeZone")}
+      />
       <FieldRow>
         {RULES.map((rule) => (
           <CountField key={rule} label={`Keep ${rule}`} {...bind(rule)} />
@@ -161,9 +166,13 @@ export function Schedules({ pool }: { pool: StoragePool }) {
         columns={[
           textColumn("Name", ({ name }) => name),
           textColumn("VMs", vmsOf, { grow: 2 }),
-          textColumn("Every", ({ everyMs, atMs }) => `${intervalText(everyMs)} from ${timeText(atMs)} UTC`, {
-            grow: 1.5,
-          }),
+          textColumn(
+            "Every",
+            ({ everyMs, atMs, timeZone }) => `${intervalText(everyMs)} from ${timeText(atMs)} ${timeZone || "UTC"}`,
+            {
+              grow: 2.5,
+            },
+          ),
           textColumn("Keeps", keptBy, { grow: 2 }),
           textColumn("Verifies", ({ verifyEveryMs }) =>
             verifyEveryMs ? `Every ${intervalText(verifyEveryMs)}` : "Never",

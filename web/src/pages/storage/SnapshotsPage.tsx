@@ -11,7 +11,10 @@ import { ImageFromSnapshot } from "../images/dialogs";
 import { useOpener } from "../shared/Change";
 import { Listing, nameColumn, numberColumn, textColumn, timeColumn, useProjectColumn, VmLink } from "../shared/Listing";
 import { announce, DeleteSnapshot, RestoreSnapshot } from "../vms/snapshotDialogs";
+import { BACKUP_TABS } from "./backupStatus";
 import { CloneFromSnapshot, CreateSnapshot } from "./copyDialogs";
+import { ExportDisks } from "./ExportDisks";
+import { RestoreBackup } from "./RestoreBackup";
 import { CreateVolume } from "./volumeDialogs";
 
 const CONSISTENCY: Record<string, string> = {
@@ -68,6 +71,7 @@ export default function SnapshotsPage() {
           : "The data of disks at one moment, stored beside them."
       }
       actions={create}
+      tabs={backup && can("vm.read") ? BACKUP_TABS : undefined}
     >
       <Listing
         label={title}
@@ -104,7 +108,7 @@ export default function SnapshotsPage() {
             snapshot.ready &&
               may("volume.update", "volume.delete") && {
                 label: "Restore…",
-                onSelect: opener(RestoreSnapshot, { snapshot }),
+                onSelect: opener(backup ? RestoreBackup : RestoreSnapshot, { snapshot }),
               },
             snapshot.ready &&
               snapshot.vm !== "" &&
@@ -122,6 +126,8 @@ export default function SnapshotsPage() {
                 label: "Create an image from it…",
                 onSelect: opener(ImageFromSnapshot, { snapshot }),
               },
+            snapshot.ready &&
+              may("volume.use") && { label: "Export its disks…", onSelect: opener(ExportDisks, { of: snapshot }) },
             backup && may("volume.update") && { label: "Verify", onSelect: () => void verify(snapshot) },
             may("volume.delete") && { label: "Delete…", danger: true, onSelect: opener(DeleteSnapshot, { snapshot }) },
           ];

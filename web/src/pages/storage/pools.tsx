@@ -19,6 +19,7 @@ import {
 import { ChangeForm, type Closable, ConfirmChange, useOpener } from "../shared/Change";
 import { CountField, NameField, SecretField } from "../shared/fields";
 import * as read from "../shared/read";
+import { PoolKey } from "./PoolKey";
 
 const KINDS = [
   { value: "directory", label: "Directory on each host", field: "Path", example: "/srv/berth" },
@@ -273,6 +274,12 @@ export function usePoolActions(): (pool: StoragePool) => MenuItem[] {
       mayChange && !holdsBackups(pool) && { label: "Change…", onSelect: opener(EditPool, { pool }) },
       mayChange &&
         (holdsBackups(pool) || pool.withheld) && { label: "Take over…", onSelect: opener(TakeOverPool, { pool }) },
+      !!pool.spec?.key &&
+        can("cluster.backup", "") &&
+        can("secret.reveal", "") && {
+          label: "Download key…",
+          onSelect: opener(PoolKey, { name: pool.meta?.name ?? "" }),
+        },
       mayChange && { label: "Delete…", danger: true, onSelect: opener(DeletePool, { pool }) },
     ];
   };

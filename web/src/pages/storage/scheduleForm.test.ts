@@ -5,20 +5,24 @@ import { BackupScheduleSchema } from "@/gen/berth/v1/pool_pb";
 
 import { formOf, parseInterval, parseTime, scheduleOf } from "./scheduleForm";
 
-test.each([{}, { selector: "" }, { selector: "app=shop", project: "shop" }])("an unchanged form keeps %o", (vms) => {
-  const schedule = create(BackupScheduleSchema, {
-    name: "nightly",
-    ...vms,
-    clusterState: true,
-    everyMs: 90_000n,
-    atMs: 9_000_000n,
-    retention: { last: 1, daily: 2, weekly: 0, monthly: 4 },
-    verifyEveryMs: 604_800_000n,
-    maxRunning: 8,
-    bandwidthBytes: 100_000_000n,
-  });
-  expect(create(BackupScheduleSchema, scheduleOf(formOf(schedule)))).toEqual(schedule);
-});
+test.each([{}, { selector: "", timeZone: "Asia/Tokyo" }, { selector: "app=shop", project: "shop" }])(
+  "an unchanged form keeps %o",
+  (vms) => {
+    const schedule = create(BackupScheduleSchema, {
+      name: "nightly",
+      timeZone: "UTC",
+      ...vms,
+      clusterState: true,
+      everyMs: 90_000n,
+      atMs: 9_000_000n,
+      retention: { last: 1, daily: 2, weekly: 0, monthly: 4 },
+      verifyEveryMs: 604_800_000n,
+      maxRunning: 8,
+      bandwidthBytes: 100_000_000n,
+    });
+    expect(create(BackupScheduleSchema, scheduleOf(formOf(schedule)))).toEqual(schedule);
+  },
+);
 
 test("unclear intervals and times are not guessed", () => {
   expect(parseInterval(" 6 H")).toBe(21_600_000n);

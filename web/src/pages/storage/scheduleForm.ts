@@ -52,6 +52,7 @@ export function formOf(schedule?: BackupSchedule) {
     clusterState: schedule?.clusterState ?? false,
     every: schedule ? intervalText(schedule.everyMs) : "1d",
     at: timeText(schedule?.atMs ?? 0n),
+    timeZone: schedule ? schedule.timeZone || "UTC" : Intl.DateTimeFormat().resolvedOptions().timeZone,
     last: countText(schedule?.retention?.last),
     daily: countText(schedule?.retention?.daily),
     weekly: countText(schedule?.retention?.weekly),
@@ -70,6 +71,7 @@ export function scheduleOf(form: ReturnType<typeof formOf>) {
     clusterState: form.clusterState,
     everyMs: readInterval(form.every),
     atMs: read.need(parseTime(form.at)),
+    timeZone: form.timeZone,
     retention: {
       last: readCount(form.last),
       daily: readCount(form.daily),

@@ -1,7 +1,7 @@
 import { useQuery } from "@tanstack/react-query";
 import { useEffect, useId, useRef, useState } from "react";
 
-import { ApiError, call, showWarnings, type Step, step } from "@/api";
+import { ApiError, call, type Step, step } from "@/api";
 import { BrowseService } from "@/gen/berth/v1/browse_pb";
 import { MigrationService } from "@/gen/berth/v1/migration_pb";
 import { VmService } from "@/gen/berth/v1/vm_pb";
@@ -134,7 +134,7 @@ export function BulkDialog({ kind, targets, onDone, onClose }: BulkDialogProps) 
     const { signal } = stop.current;
     const act = async (vm: VmRef) => {
       const { method, request } = action.step(vm, labels ?? {});
-      showWarnings(await call(method, request));
+      await call(method, request);
     };
     setRun({ succeeded: 0, failures: [], total, ended: false });
     const result = await actOnAll(vms, act, (progress) => setRun({ ...progress, total, ended: false }), signal);

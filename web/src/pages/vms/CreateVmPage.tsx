@@ -1,17 +1,14 @@
 import { toJsonString } from "@bufbuild/protobuf";
-import { Disc } from "lucide-react";
+import { Cloud, Upload } from "lucide-react";
 import { useLocation, useSearchParams } from "wouter";
 
-import { ApiError, perform, step, useCan, useProject, useProjects, useRead, useReadAll, useSubmit } from "@/api";
-import { Firmware, GuestSystem } from "@/gen/berth/v1/guest_pb";
-import { ImageService } from "@/gen/berth/v1/image_pb";
+import { ApiError, perform, step, useCan, useProjects, useRead, useReadAll, useSubmit } from "@/api";
+import { type Image, ImageService } from "@/gen/berth/v1/image_pb";
 import { InstanceTypeService, PreferenceService } from "@/gen/berth/v1/instancetype_pb";
 import { Protection } from "@/gen/berth/v1/mobility_pb";
-import { NetworkService } from "@/gen/berth/v1/network_pb";
 import { PlacementService } from "@/gen/berth/v1/placement_pb";
-import { PoolService } from "@/gen/berth/v1/pool_pb";
 import { DomainKind } from "@/gen/berth/v1/rules_pb";
-import { type CreateVmRequest, CreateVmRequestSchema, Performance, VmService } from "@/gen/berth/v1/vm_pb";
+import { type CreateVmRequest, CreateVmRequestSchema, VmService } from "@/gen/berth/v1/vm_pb";
 import { bytes, sentence, sizeInput } from "@/lib/format";
 import { useSettled } from "@/lib/hooks";
 import { vmPath } from "@/lib/paths";
@@ -20,7 +17,6 @@ import {
   Card,
   CheckField,
   ChoiceField,
-  Empty,
   Equivalent,
   ErrorNotice,
   ErrorState,
@@ -30,73 +26,77 @@ import {
   Loaded,
   Notice,
   Page,
+  Row,
   Segmented,
   SelectField,
   Stack,
   TextArea,
   TextField,
-  useFields,
 } from "@/ui";
 
-import { ownerOf } from "../images/owner";
-import { errorsOf, NEW_VM, type NewVm, NO_NETWORK, requestOf } from "./createForm";
+import { JobProgress } from "../activity/jobs";
+import { CloudImage } from "../images/CloudImage";
+import { UploadImage } from "../images/dialogs";
+import { kindOf, mayBe } from "../images/kind";
+import { isTemporary, ownerOf, usableIn } from "../images/owner";
+import { isImporting } from "../images/status";
+import { useOpener } from "../shared/Change";
+import { useFirstProject } from "../shared/fields";
+import { errorsOf, NEW_VM, type NewVm, NO_NETWORK, requestOf, takesLogin } from "./createForm";
+import { ClassField, NetworkField } from "./fields";
+import { useFirstSize } from "./firstSize";
+import { FIRMWARES, SYSTEMS } from "./options";
 import { Forecast } from "./Placement";
+import { planError } from "./planError";
+import { useEntered } from "./useEntered";
 import { byName, PROTECTIONS, RUN_STRATEGIES, TEMPLATES } from "./vm";
 import "./vms.css";
 
-interface ImageChoice {
-  name: string;
-  size: bigint;
-  /** Empty for an image of the cluster. */
-  owner: string;
-}
-
 export default function CreateVmPage() {
   const can = useCan();
-  const images = useReadAll(ImageService.method.listImages, {}, (page) =>
-    page.images.flatMap(({ meta, spec }) =>
-      meta && spec ? [{ name: meta.name, size: spec.virtualSizeBytes, owner: ownerOf({ meta }) }] : [],
-    ),
-  );
-  const importImage = (can("image.update", "") || can("volume.create")) && (
-    <LinkButton href="/images" variant="primary">
-      Go to images
-    </LinkButton>
-  );
-  const content = (choices: ImageChoice[]) =>
-    choices.length > 0 ? (
-      <Form images={choices} />
-    ) : (
-      <Empty icon={Disc} title="There is no image yet" action={importImage}>
-        A VM needs a disk image or an installation CD.{" "}
-        {importImage ? "Import one first." : "Ask an administrator to import one."}
-      </Empty>
-    );
   return (
     <Page title="Create a VM" crumbs={[{ label: "Virtual machines", href: "/vms" }]}>
-      {can("vm.create") ? (
-        <Loaded query={images}>{content}</Loaded>
-      ) : (
-        <ErrorState error={ApiError.lacksRight("vm.create")} />
-      )}
+      {can("vm.create") ? <Form /> : <ErrorState error={ApiError.lacksRight("vm.create")} />}
     </Page>
   );
 }
 
-function Form({ images }: { images: readonly ImageChoice[] }) {
-  const chosenProject = useProject();
-  const projects = useProjects("vm.create");
+/** What the user has entered, over defaults that suit the cluster and the other fields. */
+function useNewVm(images: readonly Image[]) {
   const [params] = useSearchParams();
+  const { entered, fieldsOf } = useEntered<NewVm>();
+  const linked = images.find(({ meta }) => meta?.name === params.get("image"));
+  const firstProject = useFirstProject("vm.create") || "default";
+  const project = entered.project ?? ((linked && ownerOf(linked)) || firstProject);
+  const size = useFirstSize(project);
+
+  const usable = usableIn(project, images).filter((image) => image === linked || !isTemporary(image));
+  const ready = usable.filter(({ spec }) => spec);
+  const first =
+    ready.find(({ meta }) => meta?.name === entered.image) ?? linked ?? ready.find(mayBe("disk")) ?? ready[0];
+  const source = entered.source ?? (first && kindOf(first) === "cd" ? "cd" : "image");
+  const offered = usable.filter(mayBe(source === "cd" ? "cd" : "disk"));
+  const image = entered.image
+    ? offered.find(({ meta }) => meta?.name === entered.image)
+    : (offered.find((one) => one === linked) ?? offered.find((one) => one.spec && (source !== "cd" || kindOf(one))));
+  const values = {
+    ...NEW_VM,
+    ...size,
+    disk: source === "cd" ? "20GiB" : "",
+    ...entered,
+    project,
+    source,
+    image: image?.meta?.name ?? "",
+  };
+  return { form: fieldsOf(values), offered, request: size && image?.spec ? requestOf(values) : undefined };
+}
+
+function Form() {
+  const projects = useProjects("vm.create");
   const [, navigate] = useLocation();
-  const imagesOf = (project: string) => images.filter(({ owner }) => owner === "" || owner === project);
-  const form = useFields<NewVm>(() => {
-    const owner = images.find(({ name }) => name === params.get("image"))?.owner ?? "";
-    const project =
-      [owner, chosenProject, "default"].find((name) => projects.includes(name)) ?? projects[0] ?? "default";
-    return { ...NEW_VM, project, image: params.get("image") ?? imagesOf(project)[0]?.name ?? "" };
-  });
+  const images = useReadAll(ImageService.method.listImages, { includeUnfinished: true }, (page) => page.images);
+  const { form, offered, request } = useNewVm(images.data ?? []);
   const { name, project } = form.values;
-  const request = requestOf(form.values);
   const steps = request && name ? [step(VmService.method.createVm, request)] : [];
   const { formRef, ...submit } = useSubmit(async () => {
     await perform(steps);
@@ -123,15 +123,13 @@ function Form({ images }: { images: readonly ImageChoice[] }) {
               value={project}
               onChange={(value) => {
                 form.set("project", value);
-                form.set("network", "");
-                const usable = imagesOf(value).map((image) => image.name);
-                if (!usable.includes(form.values.image)) form.set("image", usable[0] ?? "");
+                form.set("network", "default");
               }}
             />
             <TextField label="Labels" placeholder="app=web" error={section.errors.labels} {...form.bind("labels")} />
           </FieldRow>
         </Card>
-        <BootDisk {...section} images={imagesOf(project)} />
+        <Loaded query={images}>{() => <BootDisk {...section} images={offered} />}</Loaded>
         <Size {...section} />
         <Network {...section} />
         <Guest {...section} />
@@ -170,14 +168,7 @@ function LivePlacement({ request }: { request: CreateVmRequest | undefined }) {
   const plan = query.data?.vms[0];
   if (!request) return <p className="muted">Complete the form to see it.</p>;
   if (query.error) return <ErrorNotice error={query.error} />;
-  if (plan?.error) {
-    // The form begins with High, so this is the first thing that users of hosts without hugepages see.
-    const lacksPages = request.spec?.performance === Performance.HIGH && plan.error.message.includes("hugepages");
-    const hint = lacksPages
-      ? "choose the performance Standard, which needs no hugepages, or less memory"
-      : plan.error.hint;
-    return <ErrorNotice error={new ApiError(plan.error.message, { code: plan.error.code, hint })} />;
-  }
+  if (plan?.error) return <ErrorNotice error={planError(plan.error)} />;
   if (!plan?.explanation) return <p className="muted">Asking the planner…</p>;
   return (
     <div className="form" aria-live="polite">
@@ -201,32 +192,55 @@ const SOURCES = [
   { value: "cd", label: "Install from a CD" },
 ];
 
-function BootDisk({ form, errors, images }: SectionProps & { images: readonly ImageChoice[] }) {
-  const classes = useRead(PoolService.method.listStorageClasses, {}, { watch: false }).data?.storageClasses;
-  const installs = form.values.source === "cd";
-  const image = images.find(({ name }) => name === form.values.image);
+function BootDisk({ form, errors, images }: SectionProps & { images: readonly Image[] }) {
+  const [can, opener] = [useCan(), useOpener()];
+  const { project, source } = form.values;
+  const installs = source === "cd";
+  const image = images.find(({ meta }) => meta?.name === form.values.image);
+  const forThisVm = { project, after: (name: string) => form.set("image", name) };
+  const mayImport = can("image.update", "") || can("volume.create", project);
+  const chooseSource = (value: string) => {
+    form.set("source", value);
+    form.set("image", "");
+  };
   return (
-    <Card title="Boot disk" actions={<Segmented label="Source" options={SOURCES} {...form.bind("source")} />}>
-      <FieldRow>
-        <SelectField
-          label={installs ? "CD" : "Image"}
-          options={images.map(({ name }) => ({ value: name, label: name }))}
-          {...form.bind("image")}
-        />
-        <TextField
-          label="Disk size"
-          required={installs}
-          placeholder={installs || !image ? "" : sizeInput(image.size)}
-          hint={installs ? "Of the blank disk, such as 40GiB." : "By default that of the image."}
-          error={errors.disk}
-          {...form.bind("disk")}
-        />
-        <SelectField
-          label="Storage class"
-          options={[{ value: "", label: "Default" }, ...byName(classes)]}
-          {...form.bind("storageClass")}
-        />
-      </FieldRow>
+    <Card
+      title="Boot disk"
+      actions={<Segmented label="Source" options={SOURCES} value={source} onChange={chooseSource} />}
+    >
+      <Stack>
+        <FieldRow>
+          <SelectField
+            label={installs ? "CD" : "Image"}
+            options={byName(images)}
+            hint={images.length === 0 && `There is none yet.${mayImport ? "" : " Ask an administrator for one."}`}
+            error={image && !image.spec && sentence(image.importJob?.failure ?? "")}
+            {...form.bind("image")}
+          />
+          <TextField
+            label="Disk size"
+            required={installs}
+            placeholder={installs || !image?.spec ? "" : sizeInput(image.spec.virtualSizeBytes)}
+            hint={installs ? "Of the blank disk to install onto." : "By default that of the image."}
+            error={errors.disk}
+            {...form.bind("disk")}
+          />
+          <ClassField {...form.bind("storageClass")} />
+        </FieldRow>
+        {image && isImporting(image) && <JobProgress project="" uid={image.importJob?.meta?.uid} />}
+        {mayImport && (
+          <Row wrap>
+            {!installs && (
+              <Button small icon={Cloud} onClick={opener(CloudImage, forThisVm)}>
+                Get a cloud image
+              </Button>
+            )}
+            <Button small icon={Upload} onClick={opener(UploadImage, forThisVm)}>
+              {installs ? "Upload an ISO file" : "Upload a disk"}
+            </Button>
+          </Row>
+        )}
+      </Stack>
     </Card>
   );
 }
@@ -270,16 +284,10 @@ function Size({ form, errors }: SectionProps) {
 
 function Network({ form }: SectionProps) {
   const { project, network } = form.values;
-  const networks = useReadAll(NetworkService.method.listNetworks, { project }, (page) => page.networks).data;
-  const others = byName(networks).filter(({ value }) => value !== "default");
   return (
     <Card title="Networking">
       <FieldRow>
-        <SelectField
-          label="Network"
-          options={[{ value: "", label: "default" }, ...others, { value: NO_NETWORK, label: "None" }]}
-          {...form.bind("network")}
-        />
+        <NetworkField orNone label="Network" project={project} {...form.bind("network")} />
         <TextField
           label="IPv4 address"
           placeholder="The next free one"
@@ -291,30 +299,33 @@ function Network({ form }: SectionProps) {
   );
 }
 
-const SYSTEMS = [
-  { value: GuestSystem.UNSPECIFIED, label: "Default (Linux)" },
-  { value: GuestSystem.WINDOWS, label: "Windows" },
-];
-
-const FIRMWARES = [
-  { value: Firmware.UNSPECIFIED, label: "Default" },
-  { value: Firmware.BIOS, label: "BIOS" },
-  { value: Firmware.UEFI, label: "UEFI" },
-  { value: Firmware.SECURE_BOOT, label: "UEFI with Secure Boot" },
-];
-
 function Guest({ form, errors }: SectionProps) {
   const preferences = useRead(PreferenceService.method.listPreferences, {}).data?.preferences;
   return (
     <Card title="Guest">
       <Stack>
-        <TextArea
-          label="SSH public keys"
-          rows={2}
-          placeholder="ssh-ed25519 AAAA…"
-          error={errors.sshKeys}
-          {...form.bind("sshKeys")}
-        />
+        {takesLogin(form.values) && (
+          <>
+            <FieldRow>
+              <TextField label="User" placeholder="That of the image" error={errors.user} {...form.bind("user")} />
+              <TextField
+                label="Password"
+                type="password"
+                autoComplete="new-password"
+                hint="For the console, and for SSH if you give no key."
+                error={errors.password}
+                {...form.bind("password")}
+              />
+            </FieldRow>
+            <TextArea
+              label="SSH public keys"
+              rows={2}
+              placeholder="ssh-ed25519 AAAA…"
+              error={errors.sshKeys}
+              {...form.bind("sshKeys")}
+            />
+          </>
+        )}
         <TextArea
           label="User data"
           rows={3}
@@ -333,6 +344,11 @@ function Guest({ form, errors }: SectionProps) {
           <SelectField label="Firmware" options={FIRMWARES} {...form.bind("firmware")} />
         </FieldRow>
         <CheckField label="Add a TPM 2.0" {...form.bind("tpm")} />
+        <CheckField
+          label="The guest has no virtio drivers"
+          hint="It gets SATA and an Intel NIC, which are slower. For Windows without a CD of drivers."
+          {...form.bind("plainDevices")}
+        />
       </Stack>
     </Card>
   );

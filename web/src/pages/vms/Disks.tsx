@@ -1,7 +1,6 @@
 import { Plus } from "lucide-react";
 
 import { perform, step, useCan, useRead, useReadAll } from "@/api";
-import { ImageService } from "@/gen/berth/v1/image_pb";
 import { type Vm, VmService } from "@/gen/berth/v1/vm_pb";
 import { DiskBus, VolumePhase, VolumeService } from "@/gen/berth/v1/volume_pb";
 import { bytes, enumLabel, nameError, parseBytes, sizeError, sizeInput } from "@/lib/format";
@@ -22,8 +21,10 @@ import {
   useFields,
 } from "@/ui";
 
-import { usableIn } from "../images/owner";
 import type { VmDialogProps } from "./actions";
+import { Boot } from "./Hardware";
+import { BUSES } from "./options";
+import { SpecForm } from "./SpecForm";
 import { byName, isUp, refOf, targetOf } from "./vm";
 
 interface DiskRow {
@@ -111,7 +112,6 @@ export function Disks({ vm }: { vm: Vm }) {
       Attach disk
     </Button>
   );
-  const drives = (vm.spec?.guest?.media ?? []).map((medium, index) => ({ index, image: medium.name }));
   return (
     <>
       <Card flush title="Disks" actions={attach}>
@@ -124,31 +124,13 @@ export function Disks({ vm }: { vm: Vm }) {
             mayUpdate &&
               can("volume.update", project) && {
                 label: "Enlarge",
-                onSelect: () => dialog.open((close) => <EnlargeDialog project={project} disk={disk} onClose={close} />),
+                onSelect: () => dialog.open((close) => <EnlargeDialog vm={vm} disk={disk} onClose={close} />),
               },
             mayUpdate && !disk.isBoot && { label: "Detach", danger: true, onSelect: () => detach(disk) },
           ]}
         />
       </Card>
-      {drives.length > 0 && (
-        <Card flush title="CD drives">
-          <Table
-            label="CD drives"
-            columns={[
-              { key: "drive", header: "Drive", width: 120, cell: ({ index }) => `CD ${index + 1}` },
-              { key: "image", header: "Image", cell: ({ image }) => image || <span className="muted">Empty</span> },
-            ]}
-            rows={drives}
-            rowKey={({ index }) => String(index)}
-            rowActions={({ index }) => [
-              mayUpdate && {
-                label: "Change or eject",
-                onSelect: () => dialog.open((close) => <CdDialog vm={vm} drive={index} onClose={close} />),
-              },
-            ]}
-          />
-        </Card>
-      )}
+      <Boot vm={vm} />
     </>
   );
 }
@@ -158,11 +140,6 @@ function PoolOf({ project, name }: { project: string; name: string }) {
   const volume = useRead(VolumeService.method.getVolume, allowed ? { project, name } : undefined).data?.volume;
   return volume?.pool ? `${volume.pool}${volume.shared ? " (shared)" : ""}` : <None />;
 }
-
-const BUSES = [DiskBus.VIRTIO, DiskBus.SCSI, DiskBus.SATA].map((value) => ({
-  value,
-  label: enumLabel(DiskBus, value),
-}));
 
 function AttachDialog({ vm, onClose }: VmDialogProps) {
   const { project, name: vmName } = refOf(vm);
@@ -214,18 +191,17 @@ function AttachDialog({ vm, onClose }: VmDialogProps) {
   );
 }
 
-function EnlargeDialog({ project, disk, onClose }: { project: string; disk: DiskRow; onClose: () => void }) {
+function EnlargeDialog({ vm, disk, onClose }: VmDialogProps & { disk: DiskRow }) {
+  const { project } = refOf(vm);
   const form = useFields({ size: sizeInput(disk.size) });
   const sizeBytes = parseBytes(form.values.size) ?? 0n;
   const steps = [step(VolumeService.method.updateVolume, { project, name: disk.volume, sizeBytes })];
   return (
-    <FormDialog
+    <SpecForm
+      vm={vm}
       title={`Enlarge ${disk.isBoot ? "the boot disk" : disk.volume}`}
       submit="Enlarge"
-      done={`The disk now has ${bytes(sizeBytes)}.`}
-      invalid={sizeBytes <= disk.size}
-      equivalent={steps}
-      onSubmit={() => perform(steps)}
+      steps={() => (sizeBytes > disk.size ? steps : [])}
       onClose={onClose}
     >
       <TextField
@@ -234,32 +210,6 @@ function EnlargeDialog({ project, disk, onClose }: { project: string; disk: Disk
         error={sizeError(form.values.size)}
         {...form.bind("size")}
       />
-    </FormDialog>
-  );
-}
-
-function CdDialog({ vm, drive, onClose }: VmDialogProps & { drive: number }) {
-  const images = useReadAll(ImageService.method.listImages, {}, (page) => page.images.filter(({ spec }) => spec)).data;
-  const before = vm.spec?.guest?.media.map(({ name }) => name) ?? [];
-  const form = useFields({ image: before[drive] ?? "" });
-  const media = before.with(drive, form.values.image).map((name) => ({ name }));
-  const steps = [
-    step(VmService.method.updateVm, { ...targetOf(vm), spec: { guest: { media } }, fields: ["guest.media"] }),
-  ];
-  return (
-    <FormDialog
-      title={`Change CD ${drive + 1}`}
-      submit="Change"
-      invalid={form.values.image === before[drive]}
-      equivalent={steps}
-      onSubmit={() => perform(steps)}
-      onClose={onClose}
-    >
-      <SelectField
-        label="Image"
-        options={[{ value: "", label: "None: eject the CD" }, ...byName(usableIn(vm.meta?.project, images))]}
-        {...form.bind("image")}
-      />
-    </FormDialog>
+    </SpecForm>
   );
 }

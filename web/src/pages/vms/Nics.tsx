@@ -1,29 +1,35 @@
 import { Network, Plus } from "lucide-react";
 
-import { perform, step, useCan, useReadAll } from "@/api";
-import { NetworkService } from "@/gen/berth/v1/network_pb";
+import { perform, step, useCan } from "@/api";
 import { type Vm, VmService } from "@/gen/berth/v1/vm_pb";
 import {
   Badge,
   Button,
   Card,
+  CheckField,
   type Column,
   Confirm,
   Empty,
   FieldRow,
-  FormDialog,
+  type Fields,
   None,
-  SelectField,
   Table,
   TextField,
   useDialog,
   useFields,
 } from "@/ui";
 
+import { ChangeForm } from "../shared/Change";
+import { CountField } from "../shared/fields";
 import type { VmDialogProps } from "./actions";
-import { byName, isUp, refOf, targetOf } from "./vm";
+import { AllowAddress, AllowedAddresses } from "./AllowedAddresses";
+import { NetworkField } from "./fields";
+import { editNic, type NicForm, nicForm, nicSettings } from "./hardwareForm";
+import { SpecForm } from "./SpecForm";
+import { isUp, refOf, targetOf } from "./vm";
 
 interface NicRow {
+  index: number;
   network: string;
   mac: string;
   v4: string;
@@ -38,6 +44,7 @@ function rowsOf({ nics, spec, status }: Vm): NicRow[] {
     return {
       network: spec?.nics?.nics[index]?.network ?? "",
       isDown: spec?.nics?.nics[index]?.options?.linkDown ?? false,
+      index,
       mac,
       v4: used.filter((text) => !text.includes(":")).join(", "),
       v6: used.filter((text) => text.includes(":")).join(", "),
@@ -97,49 +104,91 @@ export function Nics({ vm }: { vm: Vm }) {
     </Button>
   );
   return (
-    <Card flush title="NICs" actions={add}>
-      <Table
-        label="NICs"
-        columns={columns}
-        rows={rowsOf(vm)}
-        rowKey={({ mac }) => mac}
-        rowActions={(nic) => [mayUpdate && { label: "Remove", danger: true, onSelect: () => remove(nic) }]}
-        empty={
-          <Empty icon={Network} title="No NICs">
-            This VM is in no network. A NIC can be added while it runs.
-          </Empty>
-        }
+    <>
+      <Card flush title="NICs" actions={add}>
+        <Table
+          label="NICs"
+          columns={columns}
+          rows={rowsOf(vm)}
+          rowKey={({ mac }) => mac}
+          rowActions={(nic) => [
+            mayUpdate && {
+              label: "Options",
+              onSelect: () => dialog.open((close) => <OptionsDialog vm={vm} nic={nic} onClose={close} />),
+            },
+            mayUpdate && {
+              label: "Allow a further address",
+              onSelect: () => dialog.open((close) => <AllowAddress vm={vm} mac={nic.mac} onClose={close} />),
+            },
+            mayUpdate && { label: "Remove", danger: true, onSelect: () => remove(nic) },
+          ]}
+          empty={
+            <Empty icon={Network} title="No NICs">
+              This VM is in no network. A NIC can be added while it runs.
+            </Empty>
+          }
+        />
+      </Card>
+      <AllowedAddresses vm={vm} />
+    </>
+  );
+}
+
+function OptionFields({ form: { bind } }: { form: Fields<NicForm> }) {
+  return (
+    <>
+      <FieldRow>
+        <CountField label="Megabits per second" placeholder="No limit" {...bind("rateMegabits")} />
+        <CountField label="Open connections" placeholder="No limit" {...bind("maxConnections")} />
+      </FieldRow>
+      <FieldRow>
+        <TextField label="Tagged VLANs" mono placeholder="10, 20-29" {...bind("trunk")} />
+        <TextField label="Subnets behind the guest" mono placeholder="172.20.1.0/24" {...bind("prefixes")} />
+      </FieldRow>
+      <TextField
+        label="Further MAC addresses"
+        mono
+        hint="With one, the guest may use any IP address."
+        {...bind("furtherMacs")}
       />
-    </Card>
+      <CheckField label="May answer DHCP and send router advertisements" {...bind("serveDhcp")} />
+      <CheckField label="Link down, as with a pulled cable" {...bind("linkDown")} />
+    </>
+  );
+}
+
+function OptionsDialog({ vm, nic: { index, mac }, onClose }: VmDialogProps & { nic: NicRow }) {
+  const form = useFields(() => nicForm(vm.spec?.nics?.nics[index]));
+  return (
+    <SpecForm vm={vm} title={`Options of ${mac}`} steps={() => editNic(vm, index, form.values)} onClose={onClose}>
+      <OptionFields form={form} />
+    </SpecForm>
   );
 }
 
 function AddDialog({ vm, onClose }: VmDialogProps) {
   const { project, name } = refOf(vm);
-  const networks = useReadAll(NetworkService.method.listNetworks, { project }, (page) => page.networks).data;
   const form = useFields({ network: "default", v4: "", mac: "" });
+  const options = useFields(() => nicForm());
   const { network, v4, mac } = form.values;
-  const steps = [
-    step(VmService.method.attachNic, { ...targetOf(vm), nic: { network, v4: v4.trim(), mac: mac.trim() } }),
-  ];
-  const options = [
-    { value: "default", label: "default" },
-    ...byName(networks).filter(({ value }) => value !== "default"),
-  ];
   return (
-    <FormDialog
+    <ChangeForm
       title={`Add a NIC to ${name}`}
       submit="Add"
       done="Adding the NIC."
-      equivalent={steps}
-      onSubmit={() => perform(steps)}
+      method={VmService.method.attachNic}
+      request={() => ({
+        ...targetOf(vm),
+        nic: { network, v4: v4.trim(), mac: mac.trim(), ...nicSettings(options.values) },
+      })}
       onClose={onClose}
     >
-      <SelectField label="Network" options={options} {...form.bind("network")} />
+      <NetworkField label="Network" project={project} {...form.bind("network")} />
       <FieldRow>
         <TextField label="IPv4 address" placeholder="The next free one" {...form.bind("v4")} />
         <TextField label="MAC address" placeholder="A new one" {...form.bind("mac")} />
       </FieldRow>
-    </FormDialog>
+      <OptionFields form={options} />
+    </ChangeForm>
   );
 }

@@ -5,7 +5,9 @@ import { type Assignment, type Explanation, type HostVerdict, type Vm, VmService
 import { bytes, count, plural, roundSizes, sentence } from "@/lib/format";
 import { Badge, Card, type Column, Loaded, Notice, Properties, Table, Time } from "@/ui";
 
+import { Failover } from "./Failover";
 import { whyBehind } from "./reasons";
+import { Rules } from "./Rules";
 import { refOf } from "./vm";
 import { HostLink } from "./VmTable";
 
@@ -91,11 +93,13 @@ export function Placement({ vm }: { vm: Vm }) {
   ];
   return (
     <>
+      <Rules vm={vm} />
       {vm.assignment && (
         <Card title={`What it has on ${vm.status?.hostName}`}>
           <Resources assignment={vm.assignment} />
         </Card>
       )}
+      {vm.assignment && <Failover vm={vm} />}
       <Loaded query={query}>
         {({ explanation, migration }) =>
           explanation && (

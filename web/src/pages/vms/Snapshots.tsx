@@ -6,6 +6,7 @@ import type { Vm } from "@/gen/berth/v1/vm_pb";
 import { bytes } from "@/lib/format";
 import { Badge, Button, Card, type Column, Empty, Loaded, Table, Time, useDialog } from "@/ui";
 
+import { RestoreBackup } from "../storage/RestoreBackup";
 import { DeleteSnapshot, RestoreSnapshot, TakeSnapshot } from "./snapshotDialogs";
 import { refOf } from "./vm";
 
@@ -72,8 +73,8 @@ export function Snapshots({ vm }: { vm: Vm }) {
   const can = useCan();
   const dialog = useDialog();
   const may = (...rights: string[]) => rights.every((right) => can(right, project));
-  const query = useReadAll(SnapshotService.method.listSnapshots, { project }, (page) =>
-    page.snapshots.filter((snapshot) => snapshot.vm === name),
+  const query = useReadAll(SnapshotService.method.listSnapshots, { project, vm: name }, (page) =>
+    page.snapshots.filter((snapshot) => (snapshot.presentVm ?? snapshot.vm) === name),
   );
   const take = may("volume.create", "volume.use", "vm.update") && (
     <Button small icon={Camera} onClick={() => dialog.open((close) => <TakeSnapshot vm={vm} onClose={close} />)}>
@@ -93,7 +94,14 @@ export function Snapshots({ vm }: { vm: Vm }) {
               may("volume.update", "volume.delete", "vm.update") && {
                 label: "Restore",
                 disabled: !snapshot.ready,
-                onSelect: () => dialog.open((close) => <RestoreSnapshot snapshot={snapshot} onClose={close} />),
+                onSelect: () =>
+                  dialog.open((close) =>
+                    snapshot.backup ? (
+                      <RestoreBackup snapshot={snapshot} onClose={close} />
+                    ) : (
+                      <RestoreSnapshot snapshot={snapshot} onClose={close} />
+                    ),
+                  ),
               },
               may("volume.delete") && {
                 label: "Delete",

@@ -1,4 +1,5 @@
 import { call, useAction, useCan, useRead, useReadAll } from "@/api";
+import { page, Placeholder } from "@/app/route";
 import { Accelerator } from "@/gen/berth/v1/common_pb";
 import { Firmware, GuestSystem } from "@/gen/berth/v1/guest_pb";
 import { ObjectKind } from "@/gen/berth/v1/history_pb";
@@ -23,11 +24,17 @@ import {
   Time,
 } from "@/ui";
 
+import { ObjectProblems } from "../shared/ObjectProblems";
+import { LastBackup } from "../storage/backupStatus";
 import { useVmActions } from "./actions";
+import { NOTES, Notes } from "./Notes";
 import { phaseTone } from "./phase";
-import { EVICTIONS, labelOf, PROTECTIONS, refOf, TEMPLATES } from "./vm";
+import { Preview } from "./Preview";
+import { EVICTIONS, isUp, labelOf, PROTECTIONS, refOf, TEMPLATES } from "./vm";
 import "./vms.css";
 import { HostLink } from "./VmTable";
+
+const RecentUsage = page(async () => ({ default: (await import("./Usage")).RecentUsage }));
 
 export function Summary({ vm }: { vm: Vm }) {
   const { meta, spec, status, observed } = vm;
@@ -52,6 +59,7 @@ export function Summary({ vm }: { vm: Vm }) {
       <CopyButton text={address} label={`Copy ${address}`} />
     </div>
   ));
+  const annotations = Object.entries(meta?.annotations ?? {}).filter(([key]) => key !== NOTES);
   const lastEnd = observed?.lastEnd;
   return (
     <>
@@ -65,65 +73,72 @@ export function Summary({ vm }: { vm: Vm }) {
           {sentence(text)}
         </Notice>
       ))}
+      <ObjectProblems kind="vm" object={`${project}/${name}`} />
       <LatestMigration vm={vm} />
       <Grid min={400}>
+        <Card title="Machine" actions={button(resize)}>
+          <Properties
+            items={[
+              ["Host", <HostLink key="host" name={status?.hostName} linked={can("host.read")} />],
+              ["Addresses", addresses?.length ? addresses : ""],
+              ["CPUs", spec?.cpus],
+              ["Memory", bytes(spec?.memoryBytes ?? 0)],
+              ["Boot disk", `${bytes(spec?.diskSizeBytes ?? 0)}${spec?.image ? `, from ${spec.image}` : ""}`],
+              spec?.instanceType && ["Instance type", spec.instanceType],
+              ["Performance", labelOf(TEMPLATES, spec?.performance)],
+              spec?.guest && [
+                "Guest",
+                `${enumLabel(GuestSystem, spec.guest.system)}, ${enumLabel(Firmware, spec.guest.firmware)}${spec.guest.tpm ? ", TPM" : ""}`,
+              ],
+              spec?.machine && [
+                "Hardware",
+                [spec.machine.machineType, spec.machine.cpuModel].filter(Boolean).join(", "),
+              ],
+              status?.accelerator && ["Accelerator", enumLabel(Accelerator, status.accelerator)],
+              can("volume.read", project) && ["Last backup", <LastBackup key="backup" project={project} name={name} />],
+              ["Created", <Time key="created" ms={meta?.createdAtMs} />],
+              ["UID", <code key="uid">{meta?.uid}</code>],
+            ]}
+          />
+        </Card>
         <Stack>
-          <Card title="Machine" actions={button(resize)}>
-            <Properties
-              items={[
-                ["Host", <HostLink key="host" name={status?.hostName} linked={can("host.read")} />],
-                ["Addresses", addresses?.length ? addresses : ""],
-                ["CPUs", spec?.cpus],
-                ["Memory", bytes(spec?.memoryBytes ?? 0)],
-                ["Boot disk", `${bytes(spec?.diskSizeBytes ?? 0)}${spec?.image ? `, from ${spec.image}` : ""}`],
-                spec?.instanceType && ["Instance type", spec.instanceType],
-                ["Performance", labelOf(TEMPLATES, spec?.performance)],
-                spec?.guest && [
-                  "Guest",
-                  `${enumLabel(GuestSystem, spec.guest.system)}, ${enumLabel(Firmware, spec.guest.firmware)}${spec.guest.tpm ? ", TPM" : ""}`,
-                ],
-                spec?.machine && [
-                  "Hardware",
-                  [spec.machine.machineType, spec.machine.cpuModel].filter(Boolean).join(", "),
-                ],
-                status?.accelerator && ["Accelerator", enumLabel(Accelerator, status.accelerator)],
-                ["Created", <Time key="created" ms={meta?.createdAtMs} />],
-                ["UID", <code key="uid">{meta?.uid}</code>],
-              ]}
-            />
-          </Card>
+          {isUp(vm) && can("vm.screen", project) && <Preview vm={vm} />}
+          <Notes vm={vm} />
         </Stack>
-        <Stack>
-          <Card title="Settings" actions={button(edit)}>
-            <Properties
-              items={[
-                ["Labels", <Labels key="labels" labels={meta?.labels} />],
-                Object.keys(meta?.annotations ?? {}).length > 0 && [
-                  "Annotations",
-                  <Labels key="notes" labels={meta?.annotations} />,
-                ],
-                ["Run strategy", enumLabel(RunStrategy, spec?.runStrategy)],
-                ["Time to shut down", duration(spec?.graceMs ?? 0)],
-                ["On a drain", labelOf(EVICTIONS, spec?.mobility?.eviction) ?? "Default"],
-                ["If its host dies", labelOf(PROTECTIONS, spec?.mobility?.protection || Protection.OFF)],
-                spec?.rules?.hostGroup && ["Host group", spec.rules.hostGroup],
-                meta?.owners.length && [
-                  "Belongs to",
-                  meta.owners.map((owner) => `${owner.kind} ${owner.name}`).join(", "),
-                ],
-                lastEnd && [
-                  "Last run ended",
-                  <span key="end">
-                    {enumLabel(StopReason, lastEnd.reason)}, <Time ms={lastEnd.atMs} />
-                  </span>,
-                ],
-              ]}
-            />
-          </Card>
-          <Card title="Conditions">
-            <Conditions conditions={status?.conditions ?? []} />
-          </Card>
-        </Stack>
+      </Grid>
+      <Placeholder value={null}>
+        <RecentUsage vm={vm} />
+      </Placeholder>
+      <Grid min={400}>
+        <Card title="Settings" actions={button(edit)}>
+          <Properties
+            items={[
+              ["Labels", <Labels key="labels" labels={meta?.labels} />],
+              annotations.length > 0 && [
+                "Annotations",
+                <Labels key="notes" labels={Object.fromEntries(annotations)} />,
+              ],
+              ["Run strategy", enumLabel(RunStrategy, spec?.runStrategy)],
+              ["Time to shut down", duration(spec?.graceMs ?? 0)],
+              ["On a drain", labelOf(EVICTIONS, spec?.mobility?.eviction) ?? "Default"],
+              ["If its host dies", labelOf(PROTECTIONS, spec?.mobility?.protection || Protection.OFF)],
+              spec?.rules?.hostGroup && ["Host group", spec.rules.hostGroup],
+              meta?.owners.length && [
+                "Belongs to",
+                meta.owners.map((owner) => `${owner.kind} ${owner.name}`).join(", "),
+              ],
+              lastEnd && [
+                "Last run ended",
+                <span key="end">
+                  {enumLabel(StopReason, lastEnd.reason)}, <Time ms={lastEnd.atMs} />
+                </span>,
+              ],
+            ]}
+          />
+        </Card>
+        <Card title="Conditions">
+          <Conditions conditions={status?.conditions ?? []} />
+        </Card>
       </Grid>
     </>
   );

@@ -29,8 +29,9 @@ export default function VmUsage({ vm }: { vm: Vm }) {
   return <Usage target={{ project, name }} />;
 }
 
-export function Usage({ target }: { target: { host: string } | { project: string; name: string } }) {
-  const [chosen, choose] = useSearchParam("range", "1h");
+type Target = { host: string } | { project: string; name: string };
+
+function useHistory(target: Target, chosen: string) {
   const [now, setNow] = useState(clusterNow);
   useEffect(() => {
     const timer = setInterval(() => document.hidden || setNow(clusterNow()), REFRESH_MS);
@@ -44,7 +45,19 @@ export function Usage({ target }: { target: { host: string } | { project: string
     options,
   );
   const ofVm = useRead(UsageService.method.getVmUsage, "host" in target ? undefined : { ...target, range }, options);
-  const query = "host" in target ? ofHost : ofVm;
+  return "host" in target ? ofHost : ofVm;
+}
+
+/** CPUs and memory in the last quarter of an hour, if there are figures. */
+export function RecentUsage({ vm }: { vm: Vm }) {
+  const { project, name } = refOf(vm);
+  const { data } = useHistory({ project, name }, "15m");
+  return data && data.points.length > 0 && <Charts history={data} limit={2} />;
+}
+
+export function Usage({ target }: { target: Target }) {
+  const [chosen, choose] = useSearchParam("range", "1h");
+  const query = useHistory(target, chosen);
   return (
     <>
       <Row between wrap>
@@ -56,7 +69,7 @@ export function Usage({ target }: { target: { host: string } | { project: string
   );
 }
 
-function Charts({ history }: { history: UsageHistory }) {
+function Charts({ history, limit }: { history: UsageHistory; limit?: number }) {
   const { fromMs, untilMs, stepMs, points, silentHosts } = history;
   // Every step gets a place, so that a time without figures is a gap and not a line.
   const steps = stepMs > 0 ? Number((untilMs - fromMs) / stepMs) : 0;
@@ -115,7 +128,7 @@ function Charts({ history }: { history: UsageHistory }) {
         </Card>
       ) : (
         <Grid min={460}>
-          {charts.map((chart) => (
+          {charts.slice(0, limit).map((chart) => (
             <Card key={chart.title}>
               <Chart times={times} {...chart} />
             </Card>

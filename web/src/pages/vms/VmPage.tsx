@@ -11,6 +11,7 @@ import { Button, ErrorState, Loaded, Menu, Page } from "@/ui";
 import { useVmActions } from "./actions";
 import { Disks } from "./Disks";
 import { Events } from "./Events";
+import { Hardware } from "./Hardware";
 import { History } from "./History";
 import { Nics } from "./Nics";
 import { VmBadge } from "./phase";
@@ -38,6 +39,7 @@ const TABS = [
     Content: page(() => import("@/pages/consoles/Screen")),
   },
   { key: "usage", label: "Usage", Content: page(() => import("./Usage")) },
+  { key: "hardware", label: "Hardware", Content: Hardware },
   { key: "disks", label: "Disks", Content: Disks },
   { key: "nics", label: "NICs", Content: Nics },
   { key: "snapshots", label: "Snapshots", right: "volume.read", Content: Snapshots },

@@ -14,6 +14,7 @@ import { windowFor } from "@/lib/rows";
 import { type Column, Empty, Loaded, None, type Order, Time, VirtualTable } from "@/ui";
 
 import { useVmActions } from "./actions";
+import { Load } from "./Load";
 import { VmBadge } from "./phase";
 import { refOf } from "./vm";
 
@@ -99,6 +100,14 @@ export function VmRows({ vms, filter, selection, ...table }: RowsProps) {
       optional: true,
       cell: ({ status }) =>
         status?.addresses[0] ? <span className="mono">{status.addresses[0].address}</span> : <None />,
+    },
+    {
+      key: "load",
+      header: "Load",
+      width: 132,
+      align: "end",
+      optional: true,
+      cell: (vm) => <Load key={vm.meta?.uid} vm={vm} />,
     },
     { key: "cpus", header: "CPUs", width: 74, align: "end", sortable: true, cell: ({ spec }) => spec?.cpus },
     {

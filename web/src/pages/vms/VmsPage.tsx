@@ -1,4 +1,4 @@
-import { Monitor, Play, Plus, Power, RotateCw, SearchX, Trash2, X } from "lucide-react";
+import { Monitor, Play, Plus, Power, RotateCw, SearchX, Trash2, Upload, X } from "lucide-react";
 import { useState } from "react";
 import { useSearchParams } from "wouter";
 
@@ -87,7 +87,22 @@ export default function VmsPage() {
   ];
 
   return (
-    <Page fill title="Virtual machines" actions={create}>
+    <Page
+      fill
+      title="Virtual machines"
+      actions={
+        create && (
+          <>
+            {can("volume.create", project || undefined) && (
+              <LinkButton href="/vms/import" icon={Upload}>
+                Import
+              </LinkButton>
+            )}
+            {create}
+          </>
+        )
+      }
+    >
       <Toolbar>
         <SearchInput
           label="Search VMs"

@@ -2,6 +2,7 @@
 import {
   ArrowRightLeft,
   Copy,
+  Download,
   Pause,
   Pencil,
   Play,
@@ -20,8 +21,11 @@ import { call, perform, type Step, step, useAction, useCan } from "@/api";
 import { RunStrategy, type Vm, VmPhase, VmService } from "@/gen/berth/v1/vm_pb";
 import { bytes, duration, nameError } from "@/lib/format";
 import { vmPath } from "@/lib/paths";
-import { CheckField, Confirm, FormDialog, type MenuItem, Notice, TextField, useDialog, useFields } from "@/ui";
+import { CheckField, Confirm, type MenuItem, Notice, TextField, useDialog, useFields } from "@/ui";
 
+import { ChangeForm } from "../shared/Change";
+import * as read from "../shared/read";
+import { ExportDisks } from "../storage/ExportDisks";
 import { EditDialog, ResizeDialog } from "./editDialogs";
 import { MigrateDialog, MoveDialog } from "./MigrateDialog";
 import { DELETE_PROTECTION, isIn, isUp, refOf, targetOf } from "./vm";
@@ -123,6 +127,12 @@ export function useVmActions() {
         icon: Copy,
         onSelect: open(CloneDialog),
       },
+      export: may("vm.update", "volume.create", "volume.use", "volume.delete") &&
+        !isIn(vm, PENDING) && {
+          label: "Export disks",
+          icon: Download,
+          onSelect: () => dialog.open((close) => <ExportDisks of={vm} onClose={close} />),
+        },
       reset: power &&
         isIn(vm, RUNNING) && {
           label: "Reset",
@@ -192,19 +202,16 @@ function RenameDialog({ vm, onClose }: VmDialogProps) {
   const [path, navigate] = useLocation();
   const form = useFields({ newName: name });
   const { newName } = form.values;
-  const steps = [step(renameVm, { ...targetOf(vm), newName })];
-  const submit = async () => {
-    await perform(steps);
+  const follow = () => {
     if (`${path}/`.startsWith(`${vmPath(project, name)}/`)) navigate(vmPath(project, newName), { replace: true });
   };
-  const invalid = !newName || newName === name || nameError(newName) !== undefined;
   return (
-    <FormDialog
+    <ChangeForm
       title={`Rename ${name}`}
       submit="Rename"
-      invalid={invalid}
-      equivalent={steps}
-      onSubmit={submit}
+      method={renameVm}
+      request={() => ({ ...targetOf(vm), newName: read.name(read.changed(name, newName) ?? "") })}
+      after={follow}
       onClose={onClose}
     >
       <TextField
@@ -213,7 +220,7 @@ function RenameDialog({ vm, onClose }: VmDialogProps) {
         error={nameError(newName)}
         {...form.bind("newName")}
       />
-    </FormDialog>
+    </ChangeForm>
   );
 }
 
@@ -222,26 +229,23 @@ function CloneDialog({ vm, onClose }: VmDialogProps) {
   const [, navigate] = useLocation();
   const form = useFields({ name: `${fromVm}-copy`, start: false });
   const { name, start } = form.values;
-  const steps = [
-    step(cloneVm, { project, name, fromVm, runStrategy: start ? RunStrategy.ALWAYS : RunStrategy.HALTED }),
-  ];
-  const submit = async () => {
-    await perform(steps);
-    navigate(vmPath(project, name));
-  };
-  const invalid = !name || nameError(name) !== undefined;
   return (
-    <FormDialog
+    <ChangeForm
       title={`Clone ${fromVm}`}
       submit="Clone"
-      invalid={invalid}
-      equivalent={steps}
-      onSubmit={submit}
+      method={cloneVm}
+      request={() => ({
+        project,
+        name: read.name(name),
+        fromVm,
+        runStrategy: start ? RunStrategy.ALWAYS : RunStrategy.HALTED,
+      })}
+      after={() => navigate(vmPath(project, name))}
       onClose={onClose}
     >
       <p className="prose">The new VM gets the same settings, copies of all disks, and addresses of its own.</p>
       <TextField label="Name" error={nameError(name)} {...form.bind("name")} />
       <CheckField label="Start it when the disks are copied" {...form.bind("start")} />
-    </FormDialog>
+    </ChangeForm>
   );
 }

@@ -30,12 +30,19 @@ test("the comment of a key stays text in the user data", () => {
   expect(new TextDecoder().decode(userData)).toBe(`#cloud-config\nssh_authorized_keys:\n  - "${KEY} a: \\"b\\" #c"\n`);
 });
 
+test("user and password stay text", () => {
+  const userData = requestOf({ ...FORM, user: "no", password: ' 007: "#\u0085' })?.spec?.userData;
+  expect(new TextDecoder().decode(userData)).toContain('  name: "no"\n  plain_text_passwd: " 007: \\"#\\u0085"\n');
+});
+
 test.each([
   ["sshKeys", { sshKeys: "this is no public key" }],
   ["sshKeys", { sshKeys: KEY.slice(0, -4) }],
   ["sshKeys", { sshKeys: KEY, userData: "#!/bin/sh" }],
   ["spread", { spread: DomainKind.ZONE }],
-  ["memory", { memory: "4GB" }],
+  ["memory", { memory: "much" }],
+  ["password", { password: "x", userData: "#!/bin/sh" }],
+  ["user", { user: "a: b" }],
   ["cpus", { cpus: "0" }],
 ])("%s is refused instead of dropped", (field, change) => {
   expect(Object.keys(errorsOf({ ...FORM, ...change }))).toEqual([field]);

@@ -1,10 +1,11 @@
 // Turns the form for a new VM into its request.
 import { create } from "@bufbuild/protobuf";
 
-import { Firmware, GuestSystem } from "@/gen/berth/v1/guest_pb";
+import { Firmware, GuestSystem, NicModel, TabletBus } from "@/gen/berth/v1/guest_pb";
 import { Protection } from "@/gen/berth/v1/mobility_pb";
 import { DomainKind, Operator, WhenUnsatisfiable } from "@/gen/berth/v1/rules_pb";
 import { type CreateVmRequest, CreateVmRequestSchema, Performance, RunStrategy } from "@/gen/berth/v1/vm_pb";
+import { DiskBus } from "@/gen/berth/v1/volume_pb";
 import { nameError, parseBytes, parseCount, parseLabels, sizeError } from "@/lib/format";
 
 /** No network has this name, because it is no DNS label. */
@@ -22,14 +23,17 @@ export const NEW_VM = {
   instanceType: "",
   cpus: "2",
   memory: "2GiB",
-  performance: Performance.HIGH,
-  network: "",
+  performance: Performance.STANDARD,
+  network: "default",
   address: "",
+  user: "",
+  password: "",
   sshKeys: "",
   userData: "",
   system: GuestSystem.UNSPECIFIED,
   firmware: Firmware.UNSPECIFIED,
   tpm: false,
+  plainDevices: false,
   preference: "",
   hostLabels: "",
   spread: DomainKind.UNSPECIFIED,
@@ -57,11 +61,37 @@ function isWholeKey(line: string): boolean {
   return end === bytes.byteLength && end > 4 + kind.length;
 }
 
-function userDataOf({ sshKeys, userData }: NewVm): Uint8Array | undefined {
-  // A JSON string is a YAML string, whatever the comment of a key contains.
-  const keys = keyLines(sshKeys).map((key) => `  - ${JSON.stringify(key)}\n`);
+/** A JSON string is a YAML string, except for what YAML takes as a line break or does not allow. */
+function quoted(text: string): string {
+  return JSON.stringify(text).replace(
+    /[\u007f-\u009f\u2028\u2029\ufeff\ufffe\uffff]/g,
+    (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`,
+  );
+}
+
+/** Whether the form asks for a login. Installers and Windows do not read a cloud-config. */
+export function takesLogin({ source, system }: NewVm): boolean {
+  return source !== "cd" && system !== GuestSystem.WINDOWS;
+}
+
+function loginOf(form: NewVm) {
+  const { user, password, sshKeys } = takesLogin(form) ? form : NEW_VM;
+  return { user: user.trim(), password, keys: keyLines(sshKeys) };
+}
+
+function userDataOf(form: NewVm): Uint8Array | undefined {
+  const { user, password, keys } = loginOf(form);
+  const lines = [
+    // This changes the image's default user, who keeps its groups and sudo.
+    (user || password) && "user:",
+    user && `  name: ${quoted(user)}`,
+    // The key `password` would give "RANDOM", and whatever looks like a hash, another meaning.
+    password && `  plain_text_passwd: ${quoted(password)}\n  lock_passwd: false`,
+    keys.length > 0 ? "ssh_authorized_keys:" : password && "ssh_pwauth: true",
+    ...keys.map((key) => `  - ${quoted(key)}`),
+  ].filter(Boolean);
   // cloud-init ignores data whose first line does not begin with its marker.
-  const text = userData.trimStart() || (keys.length > 0 ? `#cloud-config\nssh_authorized_keys:\n${keys.join("")}` : "");
+  const text = form.userData.trimStart() || (lines.length > 0 ? `#cloud-config\n${lines.join("\n")}\n` : "");
   return text ? new TextEncoder().encode(text) : undefined;
 }
 
@@ -69,7 +99,8 @@ function userDataOf({ sshKeys, userData }: NewVm): Uint8Array | undefined {
 export function errorsOf(form: NewVm): Partial<Record<keyof NewVm, string>> {
   const labels = parseLabels(form.labels);
   const pairs = "Write key=value, separated by commas.";
-  const keys = keyLines(form.sshKeys);
+  const { user, password, keys } = loginOf(form);
+  const belongsInData = form.userData.trim() !== "" && "With user data of your own, put this there.";
   const errors = {
     name: nameError(form.name),
     labels: !labels && pairs,
@@ -81,9 +112,15 @@ export function errorsOf(form: NewVm): Partial<Record<keyof NewVm, string>> {
       form.spread !== DomainKind.UNSPECIFIED &&
       Object.keys(labels ?? {}).length === 0 &&
       "Give the VM a label that its group shares.",
+    user:
+      user !== "" &&
+      (/^[a-z_][a-z0-9_.-]{0,31}$/.test(user)
+        ? belongsInData
+        : "Use up to 32 lower-case letters, digits and hyphens, with a letter first."),
+    password: password !== "" && belongsInData,
     sshKeys: !keys.every(isWholeKey)
       ? "Paste whole public keys, one per line, such as the content of id_ed25519.pub."
-      : keys.length > 0 && form.userData.trim() !== "" && "With user data of your own, put the keys there.",
+      : keys.length > 0 && belongsInData,
     userData: (userDataOf(form)?.length ?? 0) > MAX_USER_DATA_BYTES && "User data may have at most 1 MiB.",
   };
   return Object.fromEntries(Object.entries(errors).filter(([, error]) => error));
@@ -124,9 +161,12 @@ export function requestOf(form: NewVm): CreateVmRequest | undefined {
         system: form.system,
         firmware: form.firmware,
         tpm: form.tpm || undefined,
+        hardware: form.plainDevices
+          ? { bootBus: DiskBus.SATA, nicModel: NicModel.E1000E, tablet: TabletBus.USB }
+          : undefined,
         media: installs ? [{ name: form.image }] : [],
       },
-      nics: form.network || form.address.trim() ? { nics } : undefined,
+      nics: form.network !== "default" || form.address.trim() ? { nics } : undefined,
       rules: { hosts: hosts.all.length > 0 ? [hosts] : [], spread: form.spread ? [spread] : [] },
       mobility: form.protection ? { protection: form.protection } : undefined,
     },

@@ -1,39 +1,22 @@
-import { call, perform, useAction, useCan, useRead } from "@/api";
+import { perform, useCan } from "@/api";
 import { EvictionStrategy } from "@/gen/berth/v1/mobility_pb";
-import { VmPhase, VmService } from "@/gen/berth/v1/vm_pb";
 import { parseCount, parseLabels, sizeError } from "@/lib/format";
-import { Button, ChoiceField, FieldRow, FormDialog, Notice, SelectField, TextArea, TextField, useFields } from "@/ui";
+import { ChoiceField, FieldRow, FormDialog, SelectField, TextArea, TextField, useFields } from "@/ui";
 
 import type { VmDialogProps } from "./actions";
 import { editSettings, resize, settingsForm, sizeForm } from "./edits";
-import { EVICTIONS, isIn, isUp, PROTECTIONS, refOf, RUN_STRATEGIES, targetOf, TEMPLATES } from "./vm";
+import { SpecForm } from "./SpecForm";
+import { EVICTIONS, PROTECTIONS, refOf, RUN_STRATEGIES, TEMPLATES } from "./vm";
 
 export function ResizeDialog({ vm, onClose }: VmDialogProps) {
-  const { project, name } = refOf(vm);
-  const current = useRead(VmService.method.getVm, { project, name }).data?.vm ?? vm;
-  const can = useCan();
-  const run = useAction();
   const form = useFields(() => sizeForm(vm));
-  const { steps, whileRunning } = resize(vm, form.values);
-  const mustStop = isUp(current) && !whileRunning;
-  const shutDown = can("vm.power", project) && (
-    <Button
-      small
-      busy={isIn(current, VmPhase.STOPPING)}
-      onClick={() => void run(`Shutting down ${name}.`, () => call(VmService.method.stopVm, targetOf(vm)))}
-    >
-      Shut down
-    </Button>
-  );
   return (
-    <FormDialog
+    <SpecForm
       wide
-      title={`Resize ${name}`}
+      vm={vm}
+      title={`Resize ${vm.meta?.name}`}
       submit="Resize"
-      done={`${name} is resized.`}
-      invalid={steps.length === 0 || mustStop}
-      equivalent={steps}
-      onSubmit={() => perform(steps)}
+      steps={() => resize(vm, form.values)}
       onClose={onClose}
     >
       <FieldRow>
@@ -52,12 +35,7 @@ export function ResizeDialog({ vm, onClose }: VmDialogProps) {
         />
       </FieldRow>
       <ChoiceField label="Performance" options={TEMPLATES} {...form.bind("performance")} />
-      {mustStop && (
-        <Notice tone="warn" action={shutDown}>
-          The VM must be stopped for this change. Start it again afterwards.
-        </Notice>
-      )}
-    </FormDialog>
+    </SpecForm>
   );
 }
 

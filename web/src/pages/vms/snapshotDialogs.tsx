@@ -1,29 +1,27 @@
-import { call, perform, step, useAction, useCan, useRead, writeTo } from "@/api";
-import { type JobAnswer, JobPhase, JobService } from "@/gen/berth/v1/job_pb";
+import { ApiError, call, perform, step, useAction, useCan, useRead, writeTo } from "@/api";
+import { type JobAnswer } from "@/gen/berth/v1/job_pb";
 import { PoolService } from "@/gen/berth/v1/pool_pb";
 import { type Snapshot, SnapshotService } from "@/gen/berth/v1/snapshot_pb";
 import { type Vm, VmPhase, VmService } from "@/gen/berth/v1/vm_pb";
 import { dateTime, nameError, plural } from "@/lib/format";
-import { Button, Confirm, FormDialog, Notice, SelectField, TextField, toast, useFields } from "@/ui";
+import { Button, Confirm, Notice, SelectField, TextField, toast, useFields } from "@/ui";
 
+import { ChangeForm, ConfirmChange } from "../shared/Change";
+import * as read from "../shared/read";
+import { finishJob } from "../storage/finishJob";
 import { isIn, isUp, refOf, targetOf } from "./vm";
 
 const BACKUP_POOLS = ["backup-directory", "s3"];
 
 /** Tells the end of a job, wherever the user is by then. A failed snapshot would otherwise just disappear. */
-export async function announce({ job: started, warnings }: JobAnswer, done: string): Promise<void> {
-  for (const warning of warnings) toast.warning(warning);
-  const { project = "", name = "" } = started?.meta ?? {};
-  let job = started;
+export async function announce({ job }: Pick<JobAnswer, "job">, done: string): Promise<void> {
   try {
-    while (job?.phase === JobPhase.RUNNING)
-      ({ job } = await call(JobService.method.getJob, { project, name, waitMs: 20_000 }));
-  } catch {
-    // The list of jobs has the result.
-    return;
+    await finishJob(job);
+    toast.success(done);
+  } catch (error) {
+    // If only the waiting has failed, the list of jobs has the result.
+    if (ApiError.from(error).grpcCode === undefined) toast.error(error);
   }
-  if (job?.phase === JobPhase.SUCCEEDED) toast.success(done);
-  else if (job) toast.error(`could not ${job.description}: ${job.failure}`);
 }
 
 export function TakeSnapshot({ vm, onClose }: { vm: Vm; onClose: () => void }) {
@@ -37,16 +35,13 @@ export function TakeSnapshot({ vm, onClose }: { vm: Vm; onClose: () => void }) {
     pool: "",
   }));
   const { name, pool } = form.values;
-  const request = { project, name, vm: vmName, pool, backup: pool !== "" };
   return (
-    <FormDialog
+    <ChangeForm
       title={`Take a snapshot of ${vmName}`}
       submit="Take snapshot"
-      invalid={!name || nameError(name) !== undefined}
-      equivalent={[step(SnapshotService.method.createSnapshot, request)]}
-      onSubmit={async () =>
-        void announce(await call(SnapshotService.method.createSnapshot, request), `${name} is ready.`)
-      }
+      method={SnapshotService.method.createSnapshot}
+      request={() => ({ project, name: read.name(name), vm: vmName, pool, backup: pool !== "" })}
+      after={(answer) => void announce(answer, `${name} is ready.`)}
       onClose={onClose}
     >
       <p className="prose">
@@ -62,7 +57,7 @@ export function TakeSnapshot({ vm, onClose }: { vm: Vm; onClose: () => void }) {
         ]}
         {...form.bind("pool")}
       />
-    </FormDialog>
+    </ChangeForm>
   );
 }
 
@@ -71,46 +66,48 @@ interface SnapshotProps {
   onClose: () => void;
 }
 
-export function RestoreSnapshot({ snapshot, onClose }: SnapshotProps) {
-  const { project = "", name = "", createdAtMs = 0 } = snapshot.meta ?? {};
-  const can = useCan();
-  const run = useAction();
-  const vm = useRead(VmService.method.getVm, snapshot.vm ? { project, name: snapshot.vm } : undefined).data?.vm;
-  const request = { project, name, write: writeTo(snapshot.meta) };
-  const running = vm && isUp(vm) ? vm : undefined;
-  const shutDown = running && can("vm.power", project) && (
+export function MustStop({ vm }: { vm: Vm }) {
+  const { project, name } = refOf(vm);
+  const [can, run] = [useCan(), useAction()];
+  const shutDown = can("vm.power", project) && (
     <Button
       small
-      busy={isIn(running, VmPhase.STOPPING)}
-      onClick={() => void run(`Shutting down ${snapshot.vm}.`, () => call(VmService.method.stopVm, targetOf(running)))}
+      busy={isIn(vm, VmPhase.STOPPING)}
+      onClick={() => void run(`Shutting down ${name}.`, () => call(VmService.method.stopVm, targetOf(vm)))}
     >
       Shut down
     </Button>
   );
   return (
-    <Confirm
+    <Notice tone="warn" action={shutDown}>
+      {name} must be stopped first.
+    </Notice>
+  );
+}
+
+export function RestoreSnapshot({ snapshot, onClose }: SnapshotProps) {
+  const { project = "", name = "", createdAtMs = 0 } = snapshot.meta ?? {};
+  const presentName = snapshot.presentVm ?? snapshot.vm;
+  const vm = useRead(VmService.method.getVm, presentName ? { project, name: presentName } : undefined).data?.vm;
+  const running = vm && isUp(vm) ? vm : undefined;
+  return (
+    <ConfirmChange
       title={`Restore ${name}?`}
       action="Restore"
-      invalid={running !== undefined}
       loses={[
         `Everything that was written to ${snapshot.disks.map(({ volume }) => volume).join(", ")} since ${dateTime(createdAtMs)}`,
       ]}
-      equivalent={[step(SnapshotService.method.restoreSnapshot, request)]}
-      onConfirm={async () =>
-        void announce(await call(SnapshotService.method.restoreSnapshot, request), `${name} is restored.`)
-      }
+      method={SnapshotService.method.restoreSnapshot}
+      request={() => read.need(running ? undefined : { project, name, write: writeTo(snapshot.meta) })}
+      after={(answer) => void announce(answer, `${name} is restored.`)}
       onClose={onClose}
     >
       <p>
-        The data of {plural(snapshot.disks.length, "disk")} is replaced. To keep the present data, take a snapshot
-        first.{snapshot.backup && " A VM or volume that no longer exists is created again."}
+        The data of {plural(snapshot.disks.length, "disk")}
+        {presentName && ` of the VM ${presentName}`} is replaced. To keep the present data, take a snapshot first.
       </p>
-      {running && (
-        <Notice tone="warn" action={shutDown}>
-          {snapshot.vm} must be stopped first.
-        </Notice>
-      )}
-    </Confirm>
+      {running && <MustStop vm={running} />}
+    </ConfirmChange>
   );
 }
 

@@ -1,0 +1,32 @@
+export const PROJECT_KINDS = [
+  "DisruptionBudget",
+  "ExternalAddress",
+  "GuestCluster",
+  "Image",
+  "LoadBalancer",
+  "Network",
+  "NetworkPolicy",
+  "Secret",
+  "VirtualMachine",
+  "Volume",
+];
+
+export const ALL_KINDS = [
+  ...PROJECT_KINDS,
+  "Account",
+  "AddressPool",
+  "BgpPeer",
+  "FailoverSettings",
+  "Host",
+  "InstanceType",
+  "MigrationPolicy",
+  "MigrationSettings",
+  "Pool",
+  "Preference",
+  "Project",
+  "Receiver",
+  "Role",
+  "SingleSignOn",
+  "StorageClass",
+  "UpdateSettings",
+].toSorted();
