@@ -1,5 +1,7 @@
 //! `berth health` and `berth silence`.
 
+use std::time::Duration;
+
 use berth_model::Timestamp;
 use berth_proto::v1;
 use berth_proto::v1::problem_service_client::ProblemServiceClient;
@@ -17,6 +19,9 @@ use crate::health::{Health, State};
 use crate::printer::Printer;
 use crate::render;
 
+/// Monitoring systems usually give a plugin ten seconds.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(8);
+
 fn service_client(channel: Channel) -> ProblemServiceClient<Channel> {
     ProblemServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
@@ -26,8 +31,9 @@ pub(super) async fn fetch(session: &mut Session<'_>) -> Result<v1::ListProblemsR
 }
 
 /// Returns no failure, because its exit code would mean something else to a monitoring system.
-pub(super) async fn health(global: Global, printer: &mut Printer, all: bool) -> ExitStatus {
+pub(super) async fn health(mut global: Global, printer: &mut Printer, all: bool) -> ExitStatus {
     let output = global.output;
+    global.timeout.get_or_insert(HEALTH_TIMEOUT);
     let answer = async {
         let mut session = Session::open(global, printer)?;
         // Some systems join both streams, and read the first line.
@@ -52,6 +58,10 @@ pub(super) async fn silence(mut session: Session<'_>, verb: SilenceVerb) -> Resu
         SilenceVerb::Create { problems, lasting, comment } => {
             let text = format!("silenced {}\n", describe(&problems));
             let [kind, object, comment] = [problems.kind, problems.object, comment].map(Option::unwrap_or_default);
+            if !object.is_empty() && fetch(&mut session).await?.problems.iter().all(|problem| problem.object != object)
+            {
+                session.printer.print_warning(&format!("no listed problem is about {object:?} now; check that name"));
+            }
             let request =
                 v1::PutSilenceRequest { write, kind, object, lasting_seconds: lasting.as_secs().max(1), comment };
             send!(session, &request_kind, service_client, put_silence, request)?;

@@ -22,6 +22,7 @@ pub(crate) fn title(snapshot: &SnapshotView) -> String {
 fn source(snapshot: &SnapshotView) -> String {
     match snapshot.status.disks.first() {
         Some(disk) if snapshot.spec.vm.is_empty() => format!("volume {}", disk.volume),
+        _ if let Some(name) = &snapshot.status.renamed_to => format!("VM {}, now {name}", snapshot.spec.vm),
         _ => format!("VM {}", snapshot.spec.vm),
     }
 }

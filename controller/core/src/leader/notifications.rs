@@ -79,8 +79,8 @@ impl Duty for Notifier {
             }
             Event::Observed(observed) => step.read(move |result| Event::Confirmed(result.is_ok().then_some(observed))),
             Event::Confirmed(Some(observed)) => {
-                self.send_what_waits(step);
                 let current = problems::find(view, observed, wall_clock);
+                self.send_what_waits(step, &current);
                 let Some((begun, ended)) = self.grouping.decide(view, &current, (step.now, wall_clock), scale) else {
                     return step.after(interval, Event::Tick);
                 };
@@ -117,12 +117,12 @@ impl Notifier {
         Self { port, grouping: Grouping::default(), is_in_round: false, resting: BTreeMap::new() }
     }
 
-    fn send_what_waits(&mut self, step: &mut Step<'_, Event>) {
+    fn send_what_waits(&mut self, step: &mut Step<'_, Event>, current: &[Problem]) {
         let view = step.view;
         self.resting.retain(|_, until| until.is_none_or(|until| step.now < until));
         for (name, receiver) in view.receivers() {
-            let next =
-                next_message(view, name, step.services.wall_clock()).filter(|_| !self.resting.contains_key(name));
+            let next = next_message(view, name, current, step.services.wall_clock())
+                .filter(|_| !self.resting.contains_key(name));
             let Some((message, delivered)) = next else { continue };
             self.resting.insert(name.clone(), None);
             let secret =
@@ -139,7 +139,7 @@ impl Notifier {
 }
 
 /// With what to commit when it has arrived.
-fn next_message(view: &Cluster, name: &Name, now: Timestamp) -> Option<(Message, DeliveryResult)> {
+fn next_message(view: &Cluster, name: &Name, current: &[Problem], now: Timestamp) -> Option<(Message, DeliveryResult)> {
     let (log, receiver, cluster) =
         (view.notifications.as_ref()?, view.receiver(name.as_str())?, view.info?.id.to_string());
     let (delivery, waiting) = (log.deliveries.get(name)?, log.waiting_for(name, receiver));
@@ -147,11 +147,13 @@ fn next_message(view: &Cluster, name: &Name, now: Timestamp) -> Option<(Message,
     else {
         let every = receiver.sign_of_life?;
         let is_due = delivery.sign_of_life_at.is_none_or(|last| now.distance(last) >= every);
-        let (id, content) = (
-            format!("{cluster}-{}-{name}", now.as_millis()),
-            MessageContent::SignOfLife { open_problems: log.open.len() },
-        );
-        return is_due.then_some((Message { id, cluster, at: now, content }, DeliveryResult::SignOfLife { at: now }));
+        let counts = |problem: &&Problem| {
+            problem.severity >= receiver.min_severity && !problems::is_silenced(view, problem, now)
+        };
+        let content =
+            is_due.then(|| MessageContent::SignOfLife { open_problems: current.iter().filter(counts).count() })?;
+        let id = format!("{cluster}-{}-{name}", now.as_millis());
+        return Some((Message { id, cluster, at: now, content }, DeliveryResult::SignOfLife { at: now }));
     };
     let [begun, ended] = [false, true].map(|has_ended| {
         events

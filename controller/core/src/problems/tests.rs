@@ -24,7 +24,8 @@ struct Server {
     is_away: bool,
     /// The numbers of problems that have begun and ended, in each message.
     received: Vec<(usize, usize)>,
-    signs_of_life: usize,
+    /// The open problems that each has counted.
+    signs_of_life: Vec<usize>,
 }
 
 #[async_trait::async_trait]
@@ -38,7 +39,8 @@ impl NotifyPort for Mutex<Server> {
         match &message.content {
             _ if server.is_away => return Err("it is away".into()),
             MessageContent::Changes { begun, ended, .. } => server.received.push((begun.len(), ended.len())),
-            _ => server.signs_of_life += 1,
+            MessageContent::SignOfLife { open_problems } => server.signs_of_life.push(*open_problems),
+            MessageContent::Test => {}
         }
         Ok(())
     }
@@ -83,7 +85,7 @@ async fn lost_rack_is_one_message() {
         assert_eq!(site.lead(1..=hosts, Liveness::Lost).await, [(listed, 0)]);
         assert_eq!(site.lead([], Liveness::Lost).await, []);
         assert_eq!(site.lead(1..=hosts, Liveness::Alive).await, [(0, listed)]);
-        assert_eq!(site.server.lock().unwrap().signs_of_life, 1);
+        assert_eq!(site.server.lock().unwrap().signs_of_life.len(), 1);
     }
 }
 
@@ -112,6 +114,14 @@ async fn silence_delays_only_what_it_covers() {
     assert_eq!(site.lead(1..=3, Liveness::Lost).await, [(2, 0)]);
     site.control.propose_internal(SettingsCommand::DeleteSilence { kind, object }.into()).await.unwrap();
     assert_eq!(site.lead([], Liveness::Lost).await, [(1, 0)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sign_of_life_counts_what_is_not_yet_announced() {
+    let site = Site::with_hosts(1);
+    site.control.propose_internal(Body::SetLiveness { host: host_uid(1), liveness: Liveness::Lost }).await.unwrap();
+    site.lead([], Liveness::Lost).await;
+    assert_eq!(site.server.lock().unwrap().signs_of_life, [1]);
 }
 
 #[test]

@@ -78,10 +78,9 @@ fn is_ended_by(token: &Token, LoginCommand { account, session: asking, change, .
         return is_new && token.purpose.invited_account() == Some(account);
     };
     let is_affected = match change {
-        LoginChange::SetPassword { .. } => true,
-        LoginChange::RemovePassword => session.method == LoginMethod::Password,
+        // A lost device may have any session, such as that in which its login was set.
+        LoginChange::SetPassword { .. } | LoginChange::RemovePassword | LoginChange::RemovePasskey(_) => true,
         LoginChange::AddPasskey(_) => session.method == LoginMethod::Invitation,
-        LoginChange::RemovePasskey(_) => session.method == LoginMethod::Passkey,
         LoginChange::FollowProvider(_) => false,
     };
     is_affected && session.account == *account && asking.as_ref() != Some(&token.meta.name)

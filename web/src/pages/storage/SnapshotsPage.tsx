@@ -23,6 +23,11 @@ const CONSISTENCY: Record<string, string> = {
   crash: "As after a power cut",
 };
 
+function Source({ snapshot: { meta, vm, presentVm = vm, disks } }: { snapshot: Snapshot }) {
+  if (!vm) return `Volume ${disks[0]?.volume}`;
+  return presentVm ? <VmLink project={meta?.project} name={presentVm} /> : `${vm} (deleted)`;
+}
+
 function State({ snapshot }: { snapshot: Snapshot }) {
   const damage = snapshot.disks.find((disk) => disk.damage)?.damage;
   if (damage)
@@ -86,9 +91,8 @@ export default function SnapshotsPage() {
             key: "of",
             header: "Of",
             grow: 1.2,
-            cell: (row) =>
-              row.vm ? <VmLink project={row.meta?.project} name={row.vm} /> : `Volume ${row.disks[0]?.volume}`,
-            sort: (row) => row.vm,
+            cell: (row) => <Source snapshot={row} />,
+            sort: (row) => row.presentVm || row.vm,
           },
           { key: "state", header: "State", grow: 2.2, cell: (row) => <State snapshot={row} /> },
           textColumn("Pool", (row: Snapshot) => [...new Set(row.disks.map((disk) => disk.pool))].join(", "), {

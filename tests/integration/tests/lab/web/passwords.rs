@@ -86,6 +86,9 @@ async fn password_admits_only_its_owner() {
         assert_eq!(anonymous.log_in(secret(number), once.clone()).await.unwrap().who().await.unwrap(), "operator/bo");
         assert_eq!(refusal(once).await, "BE-4014");
     }
+    admin.run_ok(&["account", "remove-login", "bo", "--password"]).await;
+    assert_eq!(page.who().await.unwrap_err(), "BE-4011", "the session that has set it ends too");
+    set_password(&log_in_and_confirm(&anonymous, 7, invite("bo").await).await, secret(CONFIRMATION)).await.unwrap();
     admin.run_ok(&["auth", "revoke", "operator/bo"]).await;
     assert!(!admin.run_ok(&["account", "list", "--output", "json"]).await.contains("logins"));
 }
