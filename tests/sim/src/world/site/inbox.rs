@@ -94,7 +94,7 @@ impl Inbox {
 }
 
 pub(super) fn add_receiver() -> SettingsCommand {
-    let receiver = Receiver { min_severity: Severity::Warning, ..Receiver::default() };
+    let receiver = Receiver { min_severity: Severity::Info, ..Receiver::default() };
     SettingsCommand::PutReceiver { name: Name::default_project(), receiver }
 }
 
