@@ -61,6 +61,7 @@ pub(crate) struct Options {
 pub(crate) fn run(args: &Args) -> Result<()> {
     // The log is also measured within real controllers, and the cluster with its hosts.
     let fleet: &[_] = &["berth-bench", "berth-controller", "berth-hostd"];
+    let with_cli: &[_] = &["berth-bench", "berth-cli", "berth-controller", "berth-hostd"];
     let (word, packages, Options { json, quick, more }): (_, &[_], _) = match args {
         Args::Raft(options) => ("raft", &fleet[..2], options),
         Args::Kube(options) => ("kube", &fleet[..2], options),
@@ -69,12 +70,10 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         Args::Host(options) => ("host", fleet, options),
         Args::VmStart(options) => ("vm-start", fleet, options),
         Args::Disk(options) => ("disk", fleet, options),
-        Args::Storage(options) => ("storage", fleet, options),
+        Args::Storage(options) => ("storage", with_cli, options),
         Args::Backup(options) => ("backup", &fleet[..1], options),
         Args::Network(options) => ("network", &fleet[..1], options),
-        Args::Migration(options) => {
-            ("migration", &["berth-bench", "berth-cli", "berth-controller", "berth-hostd"], options)
-        }
+        Args::Migration(options) => ("migration", with_cli, options),
         Args::Usage(options) => ("usage", fleet, options),
         Args::Web { programs, options } => return run_in_browser(programs.clone(), options),
     };

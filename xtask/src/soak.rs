@@ -256,6 +256,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             Phase::integration_tests("killed daemon", "test(each_job_survives_daemon)"),
             Phase::integration_tests("killed leader", "test(each_job_survives_leader)"),
             Phase::integration_tests("killed converter", "test(each_job_survives_converter)"),
+            Phase::integration_tests("layers", "test(/^storage::layers::soak::/)").with("BERTH_FAULTS_SEED", seed),
             Phase::integration_tests("failing Ceph", "test(/^storage::ceph::soak::/)"),
             Phase::integration_tests("kills with Ceph", "test(jobs_in_ceph_survive)"),
             Phase::tests("LVM, LUN and NFS", &["berth-hostd"], "binary(storage) and test(/^metal::/)"),

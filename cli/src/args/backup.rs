@@ -92,7 +92,7 @@ pub(crate) struct NewObjects {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ScheduleVerb {
-    /// Create a schedule in a backup pool; its first backups start at once
+    /// Create a schedule in a backup pool; its first backups start at once, and without a rule all are kept
     Create(ScheduleSettings),
     /// List the schedules of all pools
     #[command(alias = "ls")]
@@ -104,7 +104,7 @@ pub(crate) enum ScheduleVerb {
     Delete(ScheduleName),
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub(crate) struct ScheduleName {
     /// Name of the schedule, a DNS label
     pub(crate) name: String,
@@ -113,10 +113,8 @@ pub(crate) struct ScheduleName {
     pub(crate) pool: Option<String>,
 }
 
-#[derive(Args, Debug)]
-pub(crate) struct ScheduleSettings {
-    #[command(flatten)]
-    pub(crate) schedule: ScheduleName,
+#[derive(Args, Debug, Default)]
+pub(crate) struct ScheduleRules {
     /// Save the VMs with these labels: backup=daily
     #[arg(long, short = 'l', value_name = "SELECTOR")]
     pub(crate) selector: Option<String>,
@@ -126,10 +124,7 @@ pub(crate) struct ScheduleSettings {
     /// Select VMs in all projects, and not only in the current one
     #[arg(long, short = 'A')]
     pub(crate) all_projects: bool,
-    /// Save the state of the cluster, like 'berth cluster backup'
-    #[arg(long, value_name = "true|false", action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
-    pub(crate) cluster_state: Option<bool>,
-    /// Interval between backups: 6h, 7d [default: 1d]
+    /// Interval between {kinds}: 6h, 7d [default: 1d]
     #[arg(long, value_name = "SPAN")]
     pub(crate) every: Option<Interval>,
     /// Time of day from which intervals are counted; 7d means on Sundays [default: 00:00]
@@ -138,18 +133,29 @@ pub(crate) struct ScheduleSettings {
     /// Time zone of --at and of the days that are kept: Europe/Berlin [default: UTC]
     #[arg(long, value_name = "ZONE")]
     pub(crate) time_zone: Option<TimeZone>,
-    /// Keep so many of the newest backups of each VM; without any rule, all are kept
+    /// Keep so many of the newest {kinds} of each VM
     #[arg(long, value_name = "COUNT")]
     pub(crate) keep_last: Option<u32>,
-    /// Keep the newest backup of so many days
+    /// Keep the newest {kind} of so many days
     #[arg(long, value_name = "COUNT")]
     pub(crate) keep_daily: Option<u32>,
-    /// Keep the newest backup of so many weeks
+    /// Keep the newest {kind} of so many weeks
     #[arg(long, value_name = "COUNT")]
     pub(crate) keep_weekly: Option<u32>,
-    /// Keep the newest backup of so many months
+    /// Keep the newest {kind} of so many months
     #[arg(long, value_name = "COUNT")]
     pub(crate) keep_monthly: Option<u32>,
+}
+
+#[derive(Args, Debug, Default)]
+pub(crate) struct ScheduleSettings {
+    #[command(flatten)]
+    pub(crate) schedule: ScheduleName,
+    #[command(flatten)]
+    pub(crate) rules: ScheduleRules,
+    /// Save the state of the cluster, like 'berth cluster backup'
+    #[arg(long, value_name = "true|false", action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    pub(crate) cluster_state: Option<bool>,
     /// Verify each backup when it is new, and again after this time
     #[arg(long, value_name = "SPAN")]
     pub(crate) verify_every: Option<Interval>,

@@ -11,11 +11,62 @@ use super::common::{JobWaitArgs, ListArgs, ObjectArgs, parse_key_value};
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
     /// Create {a_kind} of a volume or of all disks of a VM, also while it runs
-    Create(Create),
+    #[group(skip)]
+    Create {
+        #[command(flatten)]
+        common: Create,
+        /// Save the memory of the running VM too, so that a restore continues it; the guest is paused meanwhile
+        #[arg(long, conflicts_with_all = ["volume", "freeze"])]
+        with_memory: bool,
+    },
     /// Restore the original disks from {a_kind}; their VM must be stopped. On a terminal, this asks for confirmation
-    Restore(Restore),
+    #[group(skip)]
+    Restore {
+        #[command(flatten)]
+        common: Restore,
+        #[command(flatten)]
+        parts: Parts,
+    },
+    /// Manage schedules, which create and delete snapshots
+    #[command(subcommand)]
+    Schedule(ScheduleVerb),
     #[command(flatten)]
     Shared(SharedVerb),
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum ScheduleVerb {
+    /// Create a schedule; its first snapshots are taken at once
+    Create(Schedule),
+    /// List the schedules of snapshots
+    #[command(alias = "ls")]
+    List,
+    /// Change the given settings of a schedule
+    Update(Schedule),
+    /// Delete a schedule; its snapshots stay
+    #[command(alias = "rm")]
+    Delete {
+        /// Name of the schedule
+        name: String,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Schedule {
+    /// Name of the schedule, a DNS label
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) rules: super::backup::ScheduleRules,
+}
+
+#[derive(Args, Debug, Default)]
+pub(crate) struct Parts {
+    /// Restore only this disk; vm/NAME is the boot disk; may be repeated
+    #[arg(long = "volume", value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) volumes: Vec<String>,
+    /// Let the VM boot at its next start, although the snapshot has its memory
+    #[arg(long)]
+    pub(crate) without_memory: bool,
 }
 
 #[derive(Args, Debug)]

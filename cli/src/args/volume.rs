@@ -26,7 +26,7 @@ pub(crate) enum Verb {
         #[arg(long, value_name = "REVISION")]
         revision: Option<u64>,
     },
-    /// Enlarge a volume; a running guest sees the new size immediately. For a boot disk, the VM must be stopped
+    /// Enlarge a volume; a running guest sees the new size immediately
     Resize {
         /// Name of the volume; vm/NAME is the boot disk of a VM
         name: String,

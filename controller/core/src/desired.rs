@@ -168,7 +168,10 @@ pub fn affected_hosts(view: &Cluster, change: &Change) -> Vec<(HostUid, ChangedV
             [None, None]
         }
         // A job holds its VM, and its end changes where the disks are. Their adoption changes the VM itself.
-        ObjectVersions::Job { after: Some(job), .. } => {
+        // A merge ends by its removal.
+        ObjectVersions::Job { before, after }
+            if let Some(job) = after.as_ref().or_else(|| before.as_ref().filter(|job| job.is_running())) =>
+        {
             vms.extend(job.vm);
             // One that brings disks to the host of their VM reads nothing from there.
             let placed = job.vm.and_then(|vm| assigned_host(view.vms.get(&vm)?));

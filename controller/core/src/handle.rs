@@ -250,7 +250,13 @@ impl Control {
 
     /// Ends a job for `wanted` if the table of claims says so. Returns whether the job has given way.
     async fn clear_way(&self, view: &Cluster, uid: Uid, wanted: Option<Command>) -> Result<bool, Error> {
-        let Some(job) = view.storage.jobs.get(&uid).filter(|_| view.has_claims()) else { return Ok(false) };
+        if !view.has_claims() {
+            return Ok(false);
+        }
+        // A merge is forgotten when it ends.
+        let Some(job) = view.storage.jobs.get(&uid).filter(|job| job.is_running() || !job.is_merge()) else {
+            return Ok(true);
+        };
         match wanted.and_then(|wanted| crate::storage::take_over_for(view, job, &wanted)) {
             Some(command) => {
                 drop(self.consensus.propose(&crate::reconcile::build_leader_batch(vec![command], self.now())).await?);

@@ -26,6 +26,7 @@ mod invitations;
 mod jobs;
 mod lost_pools;
 mod memory_relief;
+mod merges;
 mod migrations;
 mod notifications;
 mod placement;
@@ -85,6 +86,7 @@ pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLi
         AnyDuty::new(invitations::Invitations::new(now)),
         AnyDuty::new(lost_pools::LostPools::default()),
         AnyDuty::new(start_order::StartsAndStops::default()),
+        AnyDuty::new(merges::Merges::default()),
     ]
 }
 

@@ -44,6 +44,7 @@ pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
         vm: snapshot.vm.as_ref().map(|vm| vm.name.to_string()).unwrap_or_default(),
         disks: snapshot.disks.iter().map(disk_to_wire).collect(),
         ready: snapshot.is_good(),
+        with_memory: snapshot.vm.as_ref().is_some_and(|vm| vm.has_memory),
         backup: snapshot.is_backup(),
         consistency: consistency.into(),
         consistency_reason: reason.into(),
@@ -99,8 +100,19 @@ impl SnapshotService for Service {
         request: Request<v1::CreateSnapshotRequest>,
     ) -> Result<Response<v1::JobAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("CreateSnapshot", request)?;
-        let v1::CreateSnapshotRequest { write: _, project, name, labels, vm, volume, pool, backup, freeze_ms, full } =
-            request;
+        let v1::CreateSnapshotRequest {
+            write: _,
+            project,
+            name,
+            labels,
+            vm,
+            volume,
+            pool,
+            backup,
+            freeze_ms,
+            full,
+            with_memory,
+        } = request;
         let request = CreateSnapshot {
             project,
             name,
@@ -110,6 +122,7 @@ impl SnapshotService for Service {
             pool,
             is_backup: backup,
             is_full: full,
+            with_memory,
             freeze: freeze_ms.map(Millis),
         };
         let done = self.0.cluster_handle.create_snapshot(&caller, &request).await.map_err(error::status)?;
@@ -160,7 +173,16 @@ impl SnapshotService for Service {
     ) -> Result<Response<v1::JobAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("RestoreSnapshot", request)?;
         let target = caller::target(request.write.as_ref(), &request.project, &request.name);
-        self.restore(&caller, id, &target, &RestoreOptions::default()).await
+        if request.volumes.is_empty() && !request.without_memory {
+            return self.restore(&caller, id, &target, &RestoreOptions::default()).await;
+        }
+        let done = self
+            .0
+            .cluster_handle
+            .restore_snapshot(&caller, &target, &request.volumes, false)
+            .await
+            .map_err(error::status)?;
+        Ok(job::answer(&done, id))
     }
 
     async fn restore_backup(

@@ -280,10 +280,19 @@ fn check_storage(cluster: &Cluster, broken: &mut Vec<String>) {
     }
     let volumes = cluster.volumes.values().filter_map(|volume| cluster.volume_file(volume));
     let snapshots = cluster.storage.snapshots.values().flat_map(|snapshot| &snapshot.disks).map(|disk| &disk.file);
-    let removed = cluster.running_jobs().filter(|job| job.copies.is_empty()).flat_map(|job| job.files());
+    let removed = cluster.running_jobs().filter_map(|job| job.deleted_file());
     let mut unique = std::collections::BTreeSet::new();
     let spare = cluster.migrations_under_way().flat_map(|migration| spare_files(migration));
     for file in volumes.chain(snapshots.chain(removed).chain(spare).cloned()) {
+        if let Some(tree) = file.tree() {
+            let is_elsewhere =
+                |other: &berth_model::storage::DiskFile| (&other.pool, other.host) != (&file.pool, file.host);
+            if cluster.volumes_in_tree(tree).count() > 1
+                || cluster.snapshots_in_tree(tree).any(|(_, disk)| is_elsewhere(&disk.file))
+            {
+                broken.push(format!("the tree of layers {tree} has two volumes, or is in two places"));
+            }
+        }
         // A cluster may have a backup pool and a copy of it.
         let key = (file.series.map(|_| file.pool.clone()), file.device.unwrap_or_else(|| file.id.to_string()));
         if cluster.pool(&file.pool).is_none() || !unique.insert(key) {

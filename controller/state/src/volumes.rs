@@ -261,7 +261,7 @@ impl Cluster {
             Some(device) if self.device_size(pool, host.uid(), device).is_none() => {
                 format!("it does not see LUN {device}")
             }
-            Some(_) | None => return None,
+            Some(_) | None => return VolumeObstacle::of_layers(&pool.meta.name, volume.storage.tree, host),
         };
         Some(VolumeObstacle::PoolUnavailable { pool: pool.meta.name.clone(), reason })
     }
@@ -287,6 +287,7 @@ impl Cluster {
 
     /// Updates the indices after a volume changed.
     pub(crate) fn index_volume(&mut self, before: Option<&Volume>, after: Option<&Volume>) {
+        self.storage.index.trees.update_volume(before, after);
         let key = |volume: &Volume| (volume.meta.project.clone(), volume.meta.name.clone());
         // A boot disk is booked by its record if it has one, and otherwise by its VM.
         if let Some(vm) = before.xor(after).and_then(|volume| self.vms.get(&VmUid(volume.meta.uid))) {

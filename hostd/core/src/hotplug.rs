@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::network::MacAddress;
-use berth_model::session::PlacedVm;
+use berth_model::session::{DesiredVm, PlacedVm};
 use berth_model::vm::{DeviceKey, TableCache};
-use berth_model::{Millis, VmUid};
+use berth_model::{Bytes, Millis, VmUid};
 
 use crate::backend::ObservedDomain;
 use crate::clock::BootTime;
@@ -42,6 +42,8 @@ pub struct HotplugState {
     pub attaching: BTreeSet<DeviceKey>,
     /// Devices whose settings were applied, with these settings. The settings of other devices are unknown.
     pub applied_settings: BTreeMap<DeviceKey, Device>,
+    /// The size that the boot disk is known to have.
+    pub boot_size: Option<Bytes>,
     /// Reason and message of the last failed step for a device.
     pub last_error: Option<(String, String)>,
 }
@@ -131,9 +133,16 @@ pub(crate) fn next_step(
     let others: Vec<Device> =
         desired.iter().filter(is_plugged).filter(|device| !is_as_desired(device)).cloned().collect();
     if !others.is_empty() {
-        next.step = Some(Step::Adjust { vm, devices: others, locations: locations.clone() });
+        next.step = Some(Step::Adjust { vm, devices: others, boot_size: None, locations: locations.clone() });
     }
     next
+}
+
+/// A scan cannot tell the size. The growth of a running VM counts as a change of its devices, so most VMs need no step.
+pub(crate) fn next_growth(desired: &DesiredVm, state: &HotplugState, locations: &DiskLocations) -> Option<Step> {
+    let (vm, boot_size) = (desired.placed.vm, Some(desired.placed.disk_size));
+    let is_due = desired.plug_count > 0 && state.boot_size != boot_size;
+    is_due.then(|| Step::Adjust { vm, devices: Vec::new(), boot_size, locations: locations.clone() })
 }
 
 pub(crate) fn next_tuning(vm: &PlacedVm, observed: &ObservedDomain) -> Option<Step> {
@@ -208,7 +217,12 @@ mod tests {
         assert_eq!(next_step_at(&desired, &[one.as_observed()], &history, 0), Some(plug));
         let both = [one.as_observed(), two.as_observed()];
         history.applied_settings.insert(two.key(), two.clone());
-        let adjust = Step::Adjust { vm: vm_uid(1), devices: vec![one.clone()], locations: DiskLocations::new() };
+        let adjust = Step::Adjust {
+            vm: vm_uid(1),
+            devices: vec![one.clone()],
+            boot_size: None,
+            locations: DiskLocations::new(),
+        };
         assert_eq!(next_step_at(&desired, &both, &history, 0), Some(adjust));
         history.applied_settings.insert(one.key(), one);
         assert_eq!(next_step_at(&desired, &both, &history, 0), None);

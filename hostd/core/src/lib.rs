@@ -14,6 +14,7 @@ pub mod history;
 pub mod hotplug;
 pub mod journal;
 pub mod keeper;
+pub mod layers;
 pub mod ledger;
 pub mod migration;
 pub mod plan;

@@ -614,15 +614,13 @@ impl VmContext<'_> {
         });
         let mut attached = observed.devices.clone();
         let no_locations = DiskLocations::new();
-        let locations = self
-            .postpone_disk_changes(desired_vm.placed.vm, &mut desired, &mut attached, plan)
-            .unwrap_or(&no_locations);
+        let locations = self.postpone_disk_changes(desired_vm.placed.vm, &mut desired, &mut attached, plan);
         let NextStep { step, wake_at, overdue_device } = hotplug::next_step(
             desired_vm.placed.vm,
             &desired,
             &attached,
             &self.progress.hotplug,
-            locations,
+            locations.unwrap_or(&no_locations),
             desired_vm.placed.table_cache(),
             self.now,
         );
@@ -643,6 +641,7 @@ impl VmContext<'_> {
         match step
             .or_else(|| self.next_cd_change(desired_vm, observed, plan))
             .or_else(|| crate::hotplug::next_tuning(&desired_vm.placed, observed))
+            .or_else(|| crate::hotplug::next_growth(desired_vm, &self.progress.hotplug, locations?))
         {
             Some(step) => plan.steps.push(step),
             None if is_smaller => {

@@ -157,6 +157,9 @@ pub enum Step {
         vm: VmUid,
         /// The devices with their new settings.
         devices: Vec<Device>,
+        /// The size that the boot disk is to get.
+        boot_size: Option<Bytes>,
+
         locations: DiskLocations,
     },
     /// Put a CD into a drive of a running VM, or eject it. Planned when the drive has another one than the entry.

@@ -34,15 +34,15 @@ pub struct LiveDisk {
     pub volume: Option<VolumeUid>,
     pub path: PathBuf,
     pub kind: DiskKind,
-    /// The image below it.
-    pub image: Option<PathBuf>,
+    /// Its other layers from the top down, and then its image.
+    pub lower: Vec<PathBuf>,
     pub is_read_only: bool,
     /// The target of its mirror, if it has one.
     pub mirror: Option<PathBuf>,
     /// Whether that mirror has copied everything once.
     pub is_mirror_ready: bool,
     /// Size of the cache for its tables; 0 for QEMU's default.
-    table_cache: Bytes,
+    pub(crate) table_cache: Bytes,
     /// Name of its device in QEMU; may be empty while the domain receives a migration.
     alias: String,
 }
@@ -136,12 +136,15 @@ impl LibvirtBackend {
             let size = domain.get_block_info(&name, 0)?.capacity;
             let xml =
                 disk::mirror_target(&target, (size < target_size.0).then_some(size), tables).map_err(unexpected)?;
-            // With synchronous writes, a mirror catches up with any guest.
-            let flags = sys::VIR_DOMAIN_BLOCK_COPY_REUSE_EXT
-                | sys::VIR_DOMAIN_BLOCK_COPY_TRANSIENT_JOB
-                | sys::VIR_DOMAIN_BLOCK_COPY_SYNCHRONOUS_WRITES;
-            let shallow = if is_shallow { sys::VIR_DOMAIN_BLOCK_COPY_SHALLOW } else { 0 };
-            Ok(ffi::start_copy(domain, &name, &xml, flags | shallow)?)
+            // With synchronous writes, a mirror catches up with any guest. But libvirt opens a shallow target without what
+            // lies below it, so QEMU would fill the rest of a cluster that the guest writes in part with zeros.
+            let mode = if is_shallow {
+                sys::VIR_DOMAIN_BLOCK_COPY_SHALLOW
+            } else {
+                sys::VIR_DOMAIN_BLOCK_COPY_SYNCHRONOUS_WRITES
+            };
+            let flags = sys::VIR_DOMAIN_BLOCK_COPY_REUSE_EXT | sys::VIR_DOMAIN_BLOCK_COPY_TRANSIENT_JOB | mode;
+            Ok(ffi::start_copy(domain, &name, &xml, flags)?)
         })
     }
 
@@ -164,9 +167,19 @@ impl LibvirtBackend {
         verb: &str,
         work: impl FnOnce(&Domain) -> Result<T, DomainAccessError> + Send + 'static,
     ) -> Result<T, BackendError> {
+        self.run_on_disks_within(CALL_TIMEOUT, vm, verb, work)
+    }
+
+    pub(crate) fn run_on_disks_within<T: Send + 'static>(
+        &self,
+        limit: Duration,
+        vm: VmUid,
+        verb: &str,
+        work: impl FnOnce(&Domain) -> Result<T, DomainAccessError> + Send + 'static,
+    ) -> Result<T, BackendError> {
         let (link, cluster, operation) =
             (self.block_connection.clone(), self.options().cluster, format!("{verb} VM {vm}"));
-        self.block_connection.call(CALL_TIMEOUT, move |connection| {
+        self.block_connection.call(limit, move |connection| {
             let not_running = || BackendError::Failed {
                 reason: NOT_RUNNING,
                 operation: operation.clone(),
@@ -215,7 +228,7 @@ fn parse_disk(disk: Node<'_, '_>) -> Option<LiveDisk> {
         volume: crate::xml::disk::uid_of(alias, serial).and_then(|uid| uid.parse().ok()),
         path: path_of(disk)?,
         kind,
-        image: child(disk, "backingStore").and_then(path_of),
+        lower: disk::lower_paths(disk).map(PathBuf::from).collect(),
         is_read_only: child(disk, "readonly").is_some(),
         mirror: mirror.and_then(path_of),
         is_mirror_ready: mirror.is_some_and(|mirror| mirror.attribute("ready") == Some("yes")),

@@ -228,35 +228,54 @@ impl LibvirtBackend {
         })
     }
 
-    /// Applies the size and I/O limits of disks to a running VM. Does nothing if the VM is not running.
-    pub fn adjust_disks(&self, vm: VmUid, devices: Vec<Device>) -> Result<(), BackendError> {
-        self.run_on_domain(vm, "AdjustFailed", "changing the disks of", move |domain| -> Result<(), DomainAccessError> {
-            let both = LiveAndConfig::of(domain)?;
-            for device in &devices {
-                let Device::Disk(disk) = device else { continue };
-                let alias = disk::alias(disk.volume);
-                let Some(target) = both.live.target_of(&alias) else { continue };
-                let size = disk.spec.size.0;
-                let current = domain.get_block_info(target, 0)?;
-                if current.capacity < size {
-                    let live = block::find_disk(domain, target)?;
-                    // QEMU does not resize a disk with a bitmap that was in use during a crash.
-                    backup::remove_bitmaps(domain, &live, |_| true)?;
-                    // LVM rounds sizes up, and a device is used whole.
-                    let size = if live.kind == disk::DiskKind::RawDevice { size.max(current.physical) } else { size };
-                    domain.block_resize(target, size, sys::VIR_DOMAIN_BLOCK_RESIZE_BYTES)?;
-                    tracing::info!(vm.id = %vm, volume.id = %disk.volume, size = %disk.spec.size, "volume enlarged");
-                }
-                let limits = disk.spec.limits;
-                let (bytes, iops) = (limits.bandwidth.map_or(0, |bytes| bytes.0), limits.iops.unwrap_or(0));
-                ffi::set_disk_limits(domain, target, bytes, iops, AFFECT_LIVE)?;
-                if let Some(target) = both.config.target_of(&alias) {
-                    ffi::set_disk_limits(domain, target, bytes, iops, AFFECT_CONFIG)?;
-                }
-            }
-            Ok(())
+    /// Does nothing if the disk is that large already, or the VM is not running.
+    pub fn grow_boot_disk(&self, vm: VmUid, size: Bytes) -> Result<(), BackendError> {
+        self.run_on_domain(vm, "AdjustFailed", "enlarging the boot disk of", move |domain| {
+            let disk =
+                block::read_disks(domain)?.into_iter().find(|disk| disk.volume.is_some_and(|volume| volume.0 == vm.0));
+            grow_disk(domain, &disk.ok_or_else(|| block::unexpected("it has no boot disk"))?.name, size)
         })
     }
+
+    /// Applies the size and I/O limits of disks to a running VM. Does nothing if the VM is not running.
+    pub fn adjust_disks(&self, vm: VmUid, devices: Vec<Device>) -> Result<(), BackendError> {
+        self.run_on_domain(
+            vm,
+            "AdjustFailed",
+            "changing the disks of",
+            move |domain| -> Result<(), DomainAccessError> {
+                let both = LiveAndConfig::of(domain)?;
+                for device in &devices {
+                    let Device::Disk(disk) = device else { continue };
+                    let alias = disk::alias(disk.volume);
+                    let Some(target) = both.live.target_of(&alias) else { continue };
+                    grow_disk(domain, target, disk.spec.size)?;
+                    let limits = disk.spec.limits;
+                    let (bytes, iops) = (limits.bandwidth.map_or(0, |bytes| bytes.0), limits.iops.unwrap_or(0));
+                    ffi::set_disk_limits(domain, target, bytes, iops, AFFECT_LIVE)?;
+                    if let Some(target) = both.config.target_of(&alias) {
+                        ffi::set_disk_limits(domain, target, bytes, iops, AFFECT_CONFIG)?;
+                    }
+                }
+                Ok(())
+            },
+        )
+    }
+}
+
+fn grow_disk(domain: &Domain, target: &str, size: Bytes) -> Result<(), DomainAccessError> {
+    let current = domain.get_block_info(target, 0)?;
+    if current.capacity >= size.0 {
+        return Ok(());
+    }
+    let live = block::find_disk(domain, target)?;
+    // QEMU does not resize a disk with a bitmap that was in use during a crash.
+    backup::remove_bitmaps(domain, &live, |_| true)?;
+    // LVM rounds sizes up, and a device is used whole.
+    let bytes = if live.kind == disk::DiskKind::RawDevice { size.0.max(current.physical) } else { size.0 };
+    domain.block_resize(target, bytes, sys::VIR_DOMAIN_BLOCK_RESIZE_BYTES)?;
+    tracing::info!(disk = %live.path.display(), %size, "volume enlarged");
+    Ok(())
 }
 
 fn plug_disk(

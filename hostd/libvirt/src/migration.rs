@@ -15,6 +15,7 @@ mod allowed;
 mod cookie;
 mod owners;
 mod patch;
+mod saved;
 mod source;
 mod target;
 #[cfg(test)]

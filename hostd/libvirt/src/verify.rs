@@ -33,6 +33,8 @@ pub fn find_differences(definition: &str, facts: &DomainFacts) -> Result<Vec<Str
         let Some(file) = file.filter(|_| disk.attribute("device") != Some("cdrom")) else { continue };
         match facts.disks.iter().find(|observed| observed.file == file) {
             Some(observed) => compare_disk(disk, observed, &mut found),
+            // QEMU cuts off the description of a disk with very many layers.
+            None if facts.disks.iter().any(|observed| observed.file.starts_with("json:")) => {}
             None => found.0.push(format!("QEMU has no disk on {file}.")),
         }
     }

@@ -75,6 +75,8 @@ pub struct VmFiles {
     pub disk_kind: DiskKind,
     /// Sector size of the disk in bytes.
     pub sector_size: u32,
+    /// The other layers of the disk, from the top down.
+    pub lower: Vec<PathBuf>,
     /// Backing image of the disk. It must not have a backing image itself.
     pub base_image: Option<BaseImage>,
     /// How the disk is read and written.
@@ -109,6 +111,7 @@ impl VmFiles {
     fn boot_disk(&self) -> VolumeFile {
         VolumeFile {
             path: self.disk.clone(),
+            lower: self.lower.clone(),
             base_image: self.base_image.clone(),
             kind: self.disk_kind.clone(),
             sector_size: self.sector_size,

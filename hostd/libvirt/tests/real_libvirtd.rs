@@ -128,6 +128,7 @@ fn each_vm_has_its_own_user_and_files() {
         kind: vm.files.disk_kind.clone(),
         sector_size: 512,
         io_support: vm.files.io_support,
+        lower: Vec::new(),
     };
     let status = Command::new("qemu-img").args(["create", "-q", "-f", "qcow2"]).arg(&file.path).arg("1M").status();
     assert!(status.unwrap().success());

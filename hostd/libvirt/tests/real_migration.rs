@@ -134,6 +134,7 @@ fn add_volume(vm: &mut TestVm, number: u128, bus: DiskBus, directory: &Path) -> 
         sector_size: 512,
         io_support,
         is_preallocated: false,
+        lower: Vec::new(),
     };
     vm.spec.devices.push(Device::Disk(disk.clone()));
     vm.files.volumes.push(file.clone());

@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use berth_hoststorage::layers::Selection;
 use berth_model::Name;
 use berth_model::failover::WitnessCall;
 use berth_model::image::Sha256Digest;
@@ -208,7 +209,7 @@ impl HostTransferService for Service {
 
     async fn read(&self, request: Request<v1::HostReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let bearer = client_identity(&request)?;
-        let v1::HostReadRequest { ticket, subject } = request.into_inner();
+        let v1::HostReadRequest { ticket, subject, takes_parts, with_snapshots } = request.into_inner();
         let ticket = self.tickets.lock().unwrap_or_else(PoisonError::into_inner).redeem(
             &ticket,
             &bearer,
@@ -231,7 +232,8 @@ impl HostTransferService for Service {
             Subject::Disk(disk) => {
                 let disk = DiskLocation::try_from(disk).map_err(invalid)?;
                 require(Right::ReadDisk, format!("{}/{}", disk.pool.uid, disk.file.id))?;
-                self.stream(move |tasks, chunks| Ok(tasks.send_disk(&disk, chunks)?))
+                let layers = takes_parts.then_some(Selection { with_top: true, with_snapshots });
+                self.stream(move |tasks, chunks| Ok(tasks.send_disk(&disk, layers, chunks)?))
             }
         }
     }

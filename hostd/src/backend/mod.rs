@@ -27,12 +27,12 @@ use berth_libvirt::{
     Capabilities, HotplugDevice, LibvirtBackend, QemuUser, SpareSlots, StatsDetail, TapDevices, TpmStatePolicy,
     VmFiles, VmStats, VolumeFile,
 };
-use berth_model::VmUid;
 use berth_model::host::{PciAddress, StoragePool};
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::network::{HostNetwork, HostNic};
 use berth_model::session::SeedData;
 use berth_model::vm::{Accelerator, TableCache};
+use berth_model::{Bytes, VmUid, VolumeUid};
 
 use crate::confinement::{self, Confinement};
 use crate::console::Consoles;
@@ -275,11 +275,23 @@ impl HostBackend {
         Ok(())
     }
 
-    fn adjust(&self, vm: VmUid, devices: &[Device], locations: &DiskLocations) -> Result<(), BackendError> {
+    fn adjust(
+        &self,
+        vm: VmUid,
+        devices: &[Device],
+        boot_size: Option<Bytes>,
+        locations: &DiskLocations,
+    ) -> Result<(), BackendError> {
+        if let Some(size) = boot_size {
+            self.storage
+                .grow_device(VolumeUid(vm.0), size, locations)
+                .map_err(|error| error.into_backend_error("enlarging the boot disk"))?;
+            self.libvirt.grow_boot_disk(vm, size)?;
+        }
         for device in devices {
             let Device::Disk(disk) = device else { continue };
             self.storage
-                .grow_device(disk, locations)
+                .grow_device(disk.volume, disk.spec.size, locations)
                 .map_err(|error| error.into_backend_error(format!("enlarging volume {}", disk.name)))?;
         }
         self.libvirt.adjust_disks(vm, devices.to_vec())
@@ -299,10 +311,35 @@ impl HostBackend {
             let certificates = self.secure_boot_certificates.as_deref().filter(|_| domain.machine.edition >= 1);
             files.notes = secure_boot::prepare(&files.nvram, certificates, &capabilities);
         }
+        if let Some(memory) =
+            self.storage.take_saved_memory(domain).map_err(|error| error.into_backend_error(what()))?
+            && !is_running()
+        {
+            let obstacle = memory.obstacle.map(str::to_owned).or_else(|| {
+                self.continue_guest(domain, &files, &capabilities, &memory.path).err().map(|error| error.to_string())
+            });
+            files.notes.extend(
+                obstacle.map(|reason| format!("The guest has booted without the memory of its snapshot: {reason}.")),
+            );
+        }
         let rendered = self.libvirt.start(domain, &files, &capabilities).map_err(confinement::explain_start_error)?;
         self.storage.note_ceph_clients(domain.metadata.vm, domain.metadata.stamp);
         for sentence in rendered.degraded {
             tracing::warn!(vm.id = %domain.metadata.vm, "{sentence}");
+        }
+        Ok(())
+    }
+
+    fn continue_guest(
+        &self,
+        domain: &DomainSpec,
+        files: &VmFiles,
+        capabilities: &Capabilities,
+        memory: &Path,
+    ) -> Result<(), BackendError> {
+        self.libvirt.start_from_memory(domain, files, capabilities, memory)?;
+        if let Some(migrations) = self.migrations.wait().upgrade() {
+            migrations.set_guest_clock(domain.metadata.vm);
         }
         Ok(())
     }
@@ -334,9 +371,10 @@ impl HostBackend {
             }
         }
         let media = domain.guest.media.iter().map(|image| self.storage.image(image.sha256));
-        let VolumeFile { path, base_image, kind, sector_size, io_support, is_preallocated } = boot_disk;
+        let VolumeFile { path, lower, base_image, kind, sector_size, io_support, is_preallocated } = boot_disk;
         let files = VmFiles {
             disk: path,
+            lower,
             disk_kind: kind,
             sector_size,
             base_image,
@@ -406,7 +444,7 @@ impl Backend for HostBackend {
             Step::ReadBack(vm) => self.libvirt.verify_domain(*vm),
             Step::Plug { vm, device, locations, table_cache } => self.plug(*vm, device, locations, *table_cache),
             Step::Unplug { vm, device } => self.libvirt.unplug(*vm, *device),
-            Step::Adjust { vm, devices, locations } => self.adjust(*vm, devices, locations),
+            Step::Adjust { vm, devices, boot_size, locations } => self.adjust(*vm, devices, *boot_size, locations),
             Step::Tune { vm, settings } => self.libvirt.tune(*vm, settings.clone()),
             Step::ChangeCd { vm, drive, image } => {
                 let file = image.as_ref().map(|image| self.storage.image(image.sha256)).transpose();

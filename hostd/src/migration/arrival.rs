@@ -1,5 +1,6 @@
 //! The target's side of a migration. It serves only the host that its own order names, and only for that VM.
 
+use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 
@@ -9,6 +10,7 @@ use berth_host::backend::BackendError;
 use berth_host::migration::MigrationEvent;
 use berth_host::step::DomainSpec;
 use berth_hostnet::TrackedConnection;
+use berth_hoststorage::layers::Piece;
 use berth_libvirt::SpareSlots;
 use berth_libvirt::killpoint::reached;
 use berth_libvirt::migration::{Incoming, MigrationSockets, Offer};
@@ -65,6 +67,20 @@ impl Arrival {
         self.end()
     }
 
+    /// A discard waits for `work`, so that no file appears after it.
+    async fn while_expected<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let arrival = Arc::clone(self);
+        tokio::task::spawn_blocking(move || {
+            let progress = lock(&arrival.progress);
+            ensure!(matches!(*progress, Progress::Expected), "it was offered before, or the migration has ended");
+            work(&arrival)
+        })
+        .await?
+    }
+
     fn check_source(&self, migration: Uid, source: &Name) -> Result<()> {
         ensure!(self.order.migration == migration && self.order.peer.name == *source, not_expected(migration, source));
         Ok(())
@@ -115,13 +131,13 @@ impl Migrations {
     }
 
     /// The clock of a guest stands still while it is paused. Nothing waits for this, because many guests have no agent.
-    pub(super) fn set_guest_clock(&self, vm: VmUid) {
+    pub(crate) fn set_guest_clock(&self, vm: VmUid) {
         let backend = Arc::clone(&self.backend);
         self.runtime.spawn_blocking(move || {
             let nanoseconds = crate::clock::now().wall.as_millis() * 1_000_000;
             let command = serde_json::json!({"execute": "guest-set-time", "arguments": {"time": nanoseconds}});
             if let Err(error) = backend.libvirt().send_agent_command(vm, command.to_string(), wire::SILENCE_LIMIT) {
-                tracing::info!(vm.id = %vm, %error, "the clock of the guest stays behind by the pause of its migration");
+                tracing::info!(vm.id = %vm, %error, "the clock of the guest stays behind by its pause");
             }
         });
     }
@@ -180,8 +196,7 @@ impl Migrations {
     }
 
     async fn receive_domain(&self, arrival: &Arc<Arrival>, link: &mut Accepted) -> Result<()> {
-        wire::reply(link, Ok(Vec::new())).await?;
-        let Request::Offer(offer) = wire::receive(link).await? else { bail!("the request is out of turn") };
+        let offer = self.receive_layers(arrival, link).await?;
         if let Err(error) = wire::reply(link, self.prepare_domain(arrival, offer).await).await {
             self.tell_agent(arrival.vm(), arrival.order.migration, MigrationEvent::Failed(format!("{error:#}"))).await;
             return Err(error);
@@ -190,7 +205,9 @@ impl Migrations {
             match wire::receive(link).await? {
                 Request::Ping(()) => wire::reply(link, Ok(Vec::new())).await?,
                 Request::Performed(performed) => break performed,
-                Request::Open(_) | Request::Offer(_) | Request::Connections(_) => bail!("the request is out of turn"),
+                Request::Open(_) | Request::Offer(_) | Request::Connections(_) | Request::Layer(_) => {
+                    bail!("the request is out of turn")
+                }
             }
         };
         if let Err(error) = self.accept_guest(arrival, performed).await {
@@ -198,6 +215,40 @@ impl Migrations {
         }
         reached("migration: received");
         wire::reply(link, Ok(Vec::new())).await
+    }
+
+    /// Asks for the snapshots that come with local disks, and stores them. Returns the offer that follows.
+    async fn receive_layers(&self, arrival: &Arc<Arrival>, link: &mut Accepted) -> Result<wire::Offer> {
+        let storage = Arc::clone(self.backend.storage());
+        let mut trees = arrival
+            .while_expected(move |arrival| Ok(storage.arriving_trees(&arrival.spec, &arrival.order.local_disks)?))
+            .await?;
+        wire::reply(link, Ok(serde_json::to_vec(&trees.keys().collect::<Vec<_>>())?)).await?;
+        loop {
+            let request = wire::receive(link).await?;
+            let stored = arrival.while_expected(move |_| match request {
+                Request::Layer(wire::LayerPiece { volume, part, offset, data, size }) => {
+                    let (receiver, _) =
+                        trees.get_mut(&volume.parse()?).context("it expects no layers of that volume")?;
+                    receiver.accept(&Piece { part, offset, data, size })?;
+                    reached("layer: arriving");
+                    Ok(ControlFlow::Continue(trees))
+                }
+                Request::Offer(offer) => {
+                    trees.values().try_for_each(|(receiver, disk)| receiver.finish(disk.backing()))?;
+                    Ok(ControlFlow::Break(offer))
+                }
+                Request::Open(_) | Request::Ping(()) | Request::Performed(_) | Request::Connections(_) => {
+                    bail!("the request is out of turn")
+                }
+            });
+            match stored.await {
+                Ok(ControlFlow::Continue(rest)) => trees = rest,
+                Ok(ControlFlow::Break(offer)) => return Ok(offer),
+                Err(error) => return wire::reply(link, Err(error)).await.map(|()| wire::Offer::default()),
+            }
+            wire::reply(link, Ok(Vec::new())).await?;
+        }
     }
 
     /// The last moment at which a known loss of this host's QEMU or libvirtd leaves the guest unharmed.

@@ -4,18 +4,19 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use berth_host::backend::BackendError;
 use berth_host::migration::MigrationEvent;
 use berth_host::step::DiskLocations;
 use berth_hostnet::TrackedConnection;
+use berth_hoststorage::layers::Piece;
 use berth_libvirt::SpareSlots;
 use berth_libvirt::killpoint::reached;
 use berth_libvirt::migration::Performed;
-use berth_model::mobility::{MigrationOrder, MigrationPeer};
-use berth_model::{Uid, VmUid};
+use berth_model::mobility::{MigrationFigures, MigrationOrder, MigrationPeer};
+use berth_model::{Bytes, Uid, VmUid, VolumeUid};
 use berth_pki::{ExpectedPeer, Role};
 use tokio::net::UnixListener;
 use tokio::sync::oneshot;
@@ -46,6 +47,7 @@ struct Transfer {
     vm: VmUid,
     order: MigrationOrder,
     limit: RateLimit,
+    locations: DiskLocations,
 }
 
 impl Migrations {
@@ -61,7 +63,13 @@ impl Migrations {
         let has_bridges = spare_slots == SpareSlots::Bridges;
         let offer = wire::Offer { seed, has_bridges, uefi_variables, ..wire::Offer::default() };
         let limit = RateLimit::new(order.settings.bandwidth);
-        let transfer = Arc::new(Transfer { migrations: Arc::clone(self), vm, order: order.clone(), limit });
+        let transfer = Arc::new(Transfer {
+            migrations: Arc::clone(self),
+            vm,
+            order: order.clone(),
+            limit,
+            locations: locations.clone(),
+        });
         let (stop, _runtime) = (CancellationToken::new(), self.runtime.enter());
         let (running, ended) = oneshot::channel();
         lock(&self.departures).insert(vm, Departure { stop: stop.clone(), ended });
@@ -102,13 +110,13 @@ impl Migrations {
         migration: Uid,
         peer: &MigrationPeer,
         purpose: Purpose,
-    ) -> Result<impl Link + use<>> {
+    ) -> Result<(impl Link + use<>, Vec<u8>)> {
         let expected = ExpectedPeer::with_name(Role::Host, peer.name.as_str());
         let config = self.credentials.client_config_for_protocol(expected, PROTOCOL);
         let mut link = berth_pki::connect(&peer.address, config, CONNECT_TIMEOUT).await?;
         let open = wire::Open { migration: migration.to_string(), vm: vm.to_string(), purpose: purpose.into() };
-        wire::call(&mut link, Request::Open(open), SILENCE_LIMIT).await?;
-        Ok(link)
+        let answer = wire::call(&mut link, Request::Open(open), SILENCE_LIMIT).await?;
+        Ok((link, answer))
     }
 }
 
@@ -130,7 +138,11 @@ impl Transfer {
         let (outgoing, domain) =
             self.migrations.call(move |backend| backend.libvirt().begin_migration(vm, &options)).await?;
         reached("migration: begun");
-        let mut control = self.open(Purpose::Control).await.with_context(on_target)?;
+        let (mut control, wanted) = self.open(Purpose::Control).await.with_context(on_target)?;
+        // A host of release 0.3 lists nothing.
+        for volume in serde_json::from_slice::<Vec<VolumeUid>>(&wanted).unwrap_or_default() {
+            self.send_layers(&mut control, volume).await.context("cannot copy the snapshots")?;
+        }
         let offer = Request::Offer(wire::Offer { xml: domain.xml, cookie: domain.cookie, ..offer });
         let cookie = wire::call(&mut control, offer, PREPARE_TIMEOUT).await.with_context(on_target)?;
         let sockets = outgoing.sockets();
@@ -170,6 +182,36 @@ impl Transfer {
         Ok(())
     }
 
+    async fn send_layers(self: &Arc<Self>, control: &mut impl Link, volume: VolumeUid) -> Result<()> {
+        anyhow::ensure!(self.order.local_disks.contains(&volume), "volume {volume} is no local disk of the VM");
+        let transfer = Arc::clone(self);
+        let pieces =
+            spawn_blocking(move || transfer.migrations.backend.storage().departing_layers(volume, &transfer.locations))
+                .await??;
+        let mut figures = MigrationFigures {
+            disk_total: pieces.size(),
+            disk_remaining: pieces.size(),
+            ..MigrationFigures::default()
+        };
+        // The next piece is read while the target stores one.
+        let (sender, mut queue) = tokio::sync::mpsc::channel(1);
+        let reading =
+            spawn_blocking(move || pieces.send(|piece| sender.blocking_send(piece).context("the migration has ended")));
+        let mut reported_at = Instant::now();
+        while let Some(Piece { part, offset, data, size }) = queue.recv().await {
+            self.limit.wait_for(data.len()).await;
+            figures.disk_remaining = figures.disk_remaining.saturating_sub(Bytes(data.len() as u64));
+            let piece = wire::LayerPiece { volume: volume.to_string(), part, offset, data, size };
+            // At the end of a file, the target waits for its disk.
+            wire::call(control, Request::Layer(piece), PREPARE_TIMEOUT).await?;
+            if reported_at.elapsed() > PROGRESS_INTERVAL {
+                reported_at = Instant::now();
+                self.tell_agent(MigrationEvent::Progress(figures)).await;
+            }
+        }
+        reading.await?
+    }
+
     async fn report_progress(self: Arc<Self>) {
         let vm = self.vm;
         if let Ok(Some(figures)) = self.migrations.call(move |backend| backend.libvirt().migration_figures(vm)).await {
@@ -182,13 +224,13 @@ impl Transfer {
         let mut relays = JoinSet::new();
         loop {
             let (qemu, _) = listener.accept().await?;
-            let (link, transfer) = (self.open(purpose).await?, Arc::clone(&self));
+            let ((link, _), transfer) = (self.open(purpose).await?, Arc::clone(&self));
             // QEMU notices a stream that breaks, and libvirt reports it.
             relays.spawn(async move { drop(relay::run(qemu, link, Some(&transfer.limit)).await) });
         }
     }
 
-    async fn open(&self, purpose: Purpose) -> Result<impl Link + use<>> {
+    async fn open(&self, purpose: Purpose) -> Result<(impl Link + use<>, Vec<u8>)> {
         self.migrations.open(self.vm, self.order.migration, &self.order.peer, purpose).await
     }
 

@@ -32,7 +32,7 @@ impl RateLimit {
         Self { rate, paid_until: Mutex::new(Instant::now()) }
     }
 
-    async fn wait_for(&self, bytes: usize) {
+    pub(super) async fn wait_for(&self, bytes: usize) {
         let Some(nanoseconds) = (bytes as u64 * 1_000_000_000).checked_div(self.rate.0) else { return };
         let due = {
             let mut paid_until = lock(&self.paid_until);

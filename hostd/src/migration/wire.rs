@@ -54,6 +54,21 @@ pub(super) struct Offer {
     pub(super) uefi_variables: Option<Vec<u8>>,
 }
 
+/// A [`berth_hoststorage::layers::Piece`] of the tree of a local disk.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct LayerPiece {
+    #[prost(string, tag = "1")]
+    pub(super) volume: String,
+    #[prost(string, tag = "2")]
+    pub(super) part: String,
+    #[prost(uint64, tag = "3")]
+    pub(super) offset: u64,
+    #[prost(bytes = "vec", tag = "4")]
+    pub(super) data: Vec<u8>,
+    #[prost(uint64, tag = "5")]
+    pub(super) size: u64,
+}
+
 /// The end of libvirt's Perform.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Performed {
@@ -78,11 +93,14 @@ pub(super) enum Request {
     /// The guest's tracked connections, as JSON.
     #[prost(bytes, tag = "5")]
     Connections(Vec<u8>),
+    /// Before the offer, for the volumes that the reply to [`Open`] lists as JSON.
+    #[prost(message, tag = "6")]
+    Layer(LayerPiece),
 }
 
 #[derive(Clone, PartialEq, Message)]
 struct Call {
-    #[prost(oneof = "Request", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "Request", tags = "1, 2, 3, 4, 5, 6")]
     request: Option<Request>,
 }
 

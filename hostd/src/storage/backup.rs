@@ -170,7 +170,7 @@ impl Tasks {
             let firmware = self.firmware_of(vm, copy, &source)?;
             let (bitmap, parent_bitmap) = (bitmap_name(copy.target.file.id), copy.parent.map(bitmap_name));
             let other_bitmaps: Vec<_> = copy.backup.other_parents.iter().copied().map(bitmap_name).collect();
-            if let Some(disk) = attached.iter().find(|disk| disk.path == source.path && !disk.is_read_only) {
+            if let Some(disk) = super::layers::find_attached(&attached, &source)?.filter(|disk| !disk.is_read_only) {
                 let scratch_file = source.scratch_path();
                 let _ = std::fs::remove_file(&scratch_file); // exists only after a power cut
                 requests.push(BackupDisk { disk: disk.clone(), scratch_file, bitmap, parent_bitmap, other_bitmaps });

@@ -1,12 +1,9 @@
 //! The task that writes new disks. Its result is read from the records of the targets, so every attempt, daemon and host
 //! finds the same.
 
-use std::fs::File;
-
 use berth_backup::TargetContent;
 use berth_hoststorage::StorageError;
-use berth_hoststorage::disk::{Content, Disk};
-use berth_hoststorage::format::ImageFormat;
+use berth_hoststorage::disk::Disk;
 use berth_hoststorage::moved::mark_moved;
 use berth_hoststorage::sidecar::Sidecar;
 use berth_libvirt::block::LiveDisk;
@@ -14,17 +11,14 @@ use berth_libvirt::killpoint::reached;
 use berth_model::storage::{
     CopyMethod, CopyMode, CopyTask, DiskLocation, JobResult, Provenance, SnapshotConsistency, Work,
 };
-use berth_model::vm::VmSpec;
 use berth_model::{VmUid, VolumeUid};
-use berth_proto::v1;
-use berth_proto::v1::host_read_request::Subject;
 
 use super::live::LiveCopy;
-use super::lock;
 use super::outcome::{Result, Wait, failure, require};
 use super::record::{self, Record};
 use super::search::write_owner;
 use super::tasks::{Entry, Tasks};
+use super::{layers, lock, memory};
 use crate::random::random;
 
 impl Tasks {
@@ -59,7 +53,7 @@ impl Tasks {
         let written = written.map_err(|error| self.storage.name_full_pool(error, copies));
         for copy in copies {
             // At once, because guests may need the space. The leader has it deleted in any case.
-            let _ = self.storage.disk(&copy.target).and_then(|target| target.remove());
+            let _ = self.storage.disk(&copy.target).and_then(|target| remove_target(copy, &target));
         }
         written?;
         Err(Wait::Guest("stopped during the copy").into())
@@ -102,7 +96,8 @@ impl Tasks {
 
     /// Opens a disk of this host for reading: creates it if this is its first use, and verifies it if it has a checksum.
     pub(super) fn open_source(&self, entry: &Entry, location: &DiskLocation, needs_checksum: bool) -> Result<Disk> {
-        let disk = self.storage.disk_with_image(location)?;
+        let mut disk = self.storage.disk_with_image(location)?;
+        layers::find_shared_tree(&mut disk)?;
         // Other tasks name no VM, but a boot disk has its UID.
         let vm = if let Work::Copy { vm: Some(vm), .. } = entry.task().work { vm } else { VmUid(location.file.id) };
         if self.storage.is_new(vm, &disk)? {
@@ -139,7 +134,10 @@ impl Tasks {
         let mut targets =
             copies.iter().map(|copy| self.storage.disk_with_image(&target_of(copy))).collect::<Result<Vec<_>, _>>()?;
         // What an earlier attempt wrote is incomplete or of another moment, or its records would have been the result.
-        targets.iter().try_for_each(Disk::remove)?;
+        for (copy, target) in copies.iter().zip(&mut targets) {
+            remove_target(copy, target)?;
+            target.read_layers()?;
+        }
         reached("copy: begun");
         let (mut provenances, mut live) = (Vec::new(), Vec::new());
         for (copy, target) in copies.iter().zip(&mut targets) {
@@ -147,7 +145,6 @@ impl Tasks {
             if copy.source.is_none() {
                 self.storage.load_image(target)?;
             }
-            let target = &*target;
             if let Some(owner) = copy.owner {
                 write_owner(target, owner)?;
             }
@@ -170,28 +167,31 @@ impl Tasks {
                     if mode == CopyMode::Move && location.file.is_created_on_use {
                         mark_moved(source.pool.notes(), location.file.id, Some(&copy.target.file));
                     }
-                    let disk = attached.iter().find(|disk| disk.path == source.path);
+                    let disk = layers::find_attached(attached, &source)?;
+                    prepare_target(entry, copy, &source, target, disk.is_some())?;
                     if let (CopyMode::Move, Some(vm), Some(disk)) = (mode, vm, disk) {
                         require!(copies.len() == 1, "the VM is running; stop it, or move its volumes one by one");
                         return self.move_live(
                             entry,
                             vm,
-                            &LiveCopy { source, disk, target, method: CopyMethod::FullCopy },
+                            &LiveCopy { source, disk, target, method: CopyMethod::FullCopy, task: copy },
                         );
                     }
-                    let firmware = self.firmware_of(vm, copy, &source)?;
+                    write_firmware(target, self.firmware_of(vm, copy, &source)?)?;
                     if let Some(disk) = disk.filter(|disk| !disk.is_read_only) {
-                        let provenance = target.choose_method(&source)?;
-                        live.push(LiveCopy { source, disk, target, method: provenance.method });
-                        (provenance, firmware)
-                    } else {
-                        (target.copy_from(&source, monitor)?, firmware)
+                        let provenance = if copy.shares_layers() {
+                            layers::provenance(copy)
+                        } else {
+                            target.choose_method(&source)?
+                        };
+                        provenances.push(provenance.clone());
+                        live.push(LiveCopy { source, disk, target, method: provenance.method, task: copy });
+                        continue;
                     }
+                    (copy_offline(entry, vm, copy, &source, target)?, None)
                 }
             };
-            if let Some(firmware) = firmware {
-                target.write_sidecar(Sidecar::Firmware, &firmware)?;
-            }
+            write_firmware(target, firmware)?;
             provenances.push(provenance);
         }
         let consistency = match (vm, mode) {
@@ -201,65 +201,70 @@ impl Tasks {
             _ => SnapshotConsistency::Offline,
         };
         reached("copy: written");
-        let moment = random();
-        for ((copy, target), provenance) in copies.iter().zip(&targets).zip(provenances) {
-            let mut record = Record::new(moment, provenance, consistency.clone());
-            record.checksum = target.finish(copy.is_snapshot, monitor)?;
-            if let Some(replaced) = copy.replaced {
-                mark_moved(target.pool.notes(), replaced, Some(&copy.target.file));
-            }
-            record.write(target)?;
-            reached("copy: recorded");
+        record_targets(entry, vm, copies.iter().zip(targets).zip(provenances), &consistency)
+    }
+}
+
+/// What is still needed once a source on this host is open.
+fn prepare_target(entry: &Entry, copy: &CopyTask, source: &Disk, target: &mut Disk, is_live: bool) -> Result<()> {
+    if copy.shares_layers() {
+        source.tree().begin()?;
+        source.tree().change(copy.revision, |_| Ok(()))?;
+    } else if copy.carries_snapshots() {
+        layers::copy_tree(source, target, !is_live, &entry.monitor)?;
+    }
+    Ok(())
+}
+
+fn copy_offline(entry: &Entry, vm: Option<VmUid>, copy: &CopyTask, source: &Disk, target: &Disk) -> Result<Provenance> {
+    let volume = copy.source_volume.or_else(|| copy.owner.map(|owner| owner.volume));
+    if copy.options.with_memory && volume == vm.map(|vm| VolumeUid(vm.0)) {
+        require!(!copy.is_snapshot, "the VM has stopped, so its memory cannot be saved");
+        memory::hand_over(source, target)?;
+    }
+    if copy.shares_layers() {
+        layers::add_name(copy, source).map(|()| layers::provenance(copy))
+    } else if copy.carries_snapshots() {
+        target.adopt_copy()?;
+        Ok(full_copy("it was moved with its snapshots".into()))
+    } else {
+        Ok(target.copy_from(source, &entry.monitor)?)
+    }
+}
+
+fn write_firmware(target: &Disk, firmware: Option<Vec<u8>>) -> Result<(), StorageError> {
+    firmware.map_or(Ok(()), |firmware| target.write_sidecar(Sidecar::Firmware, &firmware))
+}
+
+fn record_targets<'a>(
+    entry: &Entry,
+    vm: Option<VmUid>,
+    written: impl Iterator<Item = ((&'a CopyTask, Disk), Provenance)>,
+    consistency: &SnapshotConsistency,
+) -> Result<()> {
+    let moment = random();
+    for ((copy, mut target), provenance) in written {
+        target.read_layers()?;
+        // Ceph needs no time for it.
+        let is_unchecked =
+            copy.options.is_quick && provenance.method != CopyMethod::FullCopy && target.pool.as_ceph().is_none();
+        let mut record = Record::new(moment, provenance, consistency.clone());
+        record.is_unchecked = is_unchecked;
+        record.checksum = target.finish(copy.is_snapshot && !is_unchecked, &entry.monitor)?;
+        if let Some(replaced) = copy.replaced {
+            mark_moved(target.pool.notes(), replaced, Some(&copy.target.file));
         }
-        Ok(())
-    }
-
-    /// Returns the firmware state of the source.
-    fn copy_from_peer(&self, entry: &Entry, source: &DiskLocation, target: &Disk) -> Result<Option<Vec<u8>>> {
-        // An overlay on the same image can be taken byte for byte. Anything else must be converted, which needs a
-        // file.
-        let layout_fits = target.takes_any_layout() || (!target.is_device() && source.pool.preallocates);
-        if source.pool.kind.has_overlays() && layout_fits && source.file.image == target.location.file.image {
-            let end = self.receive_disk(entry, source, &target.create_file()?)?;
-            if end.size == 0 {
-                // Only the file, because its owner must stay.
-                target.pool.remove(&target.location.file)?;
-                target.fill(&entry.monitor)?;
-            }
-            target.adopt_copy()?;
-            return Ok(end.firmware);
+        if let Some(vm) = vm.filter(|_| copy.options.with_memory && !copy.is_snapshot) {
+            memory::note_restore(&target, vm, entry.id)?;
         }
-        let (content, firmware) = self.stage_from_peer(entry, source)?;
-        target.fill_from(&content, &entry.monitor)?;
-        Ok(firmware)
+        record.write(&target)?;
+        reached("copy: recorded");
     }
+    Ok(())
+}
 
-    /// Receives a disk into the built-in pool, from where it can be converted. Also returns its firmware state.
-    pub(super) fn stage_from_peer(&self, entry: &Entry, source: &DiskLocation) -> Result<(Content, Option<Vec<u8>>)> {
-        let is_qcow2 = source.pool.kind.has_overlays();
-        let image = source.file.image.filter(|_| is_qcow2 || source.file.is_created_on_use);
-        let image =
-            image.map(|digest| self.storage.images.verified_image(digest, &entry.monitor.is_cancelled)).transpose()?;
-        let path = entry.create_work_dir(&self.config.volumes_dir)?.join("received");
-        let end =
-            self.receive_disk(entry, source, &File::create(&path).map_err(StorageError::io("creating", &path))?)?;
-        let content = match (end.size, &image) {
-            (0, None) => Content::create_file(&path, source.file.size),
-            (0, Some(image)) => Content::of_file(&image.path, image.format, None),
-            _ if is_qcow2 => Content::of_file(&path, ImageFormat::Qcow2, image.as_ref()),
-            _ => Content::of_file(&path, ImageFormat::Raw, None),
-        };
-        Ok((content?, end.firmware))
-    }
-
-    fn receive_disk(&self, entry: &Entry, source: &DiskLocation, file: &File) -> Result<v1::HostReadChunk> {
-        // From the latest request, because the first tickets may have expired while other disks were copied.
-        let copies = if let Work::Copy { copies, .. } = entry.task().work { copies } else { Vec::new() };
-        let peer = copies.into_iter().find(|copy| copy.source.as_ref() == Some(source)).and_then(|copy| copy.from);
-        let peer = peer.ok_or_else(|| failure!("the task no longer names the host of its source"))?;
-        // A full qcow2 file is larger than its disk.
-        self.receive(entry, &peer, Subject::Disk(source.into()), file, 2 * VmSpec::MAX_DISK_SIZE.0)
-    }
+fn remove_target(copy: &CopyTask, target: &Disk) -> Result<(), StorageError> {
+    if copy.carries_snapshots() { layers::remove_with_snapshots(target) } else { target.remove() }
 }
 
 /// Nothing writes to a snapshot, so it needs no reserved space.

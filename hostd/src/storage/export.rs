@@ -4,15 +4,17 @@
 //! first piece, and can continue at any offset.
 
 use std::fs::File;
+use std::path::Path;
 
 use berth_backup::TargetContent;
+use berth_hoststorage::StorageError;
 use berth_hoststorage::disk::Content;
 use berth_hoststorage::images::digest_of_file;
 use berth_model::Uid;
 use berth_model::image::Sha256Digest;
 use berth_model::storage::DiskLocation;
 
-use super::outcome::Result;
+use super::outcome::{Result, Wait};
 use super::tasks::{Entry, Tasks};
 
 const FILE_NAME: &str = "export.qcow2";
@@ -24,14 +26,27 @@ impl Tasks {
         if location.pool.kind.is_for_backups() {
             self.restore(entry, location, TargetContent::Zeros, |size| Ok(Content::create_file(&path, size)?))?;
         } else {
-            let disk = self.open_source(entry, location, false)?;
-            let _lock = disk.exclude_writers()?;
-            disk.content()?.export(&path, location.file.size, &entry.monitor)?;
+            let chain = || self.storage.disk(location).map(|disk| (disk.path, disk.lower));
+            let before = chain()?;
+            let exported = self.export_disk(entry, location, &path);
+            if exported.is_err() && chain()? != before {
+                return Err(Wait::Layers.into());
+            }
+            exported?;
         }
         entry.monitor.report("verifying", 0, None);
         let digest = digest_of_file(&path, &entry.monitor.is_cancelled)?;
         entry.export_digest.get_or_init(|| digest);
         Ok(())
+    }
+
+    fn export_disk(&self, entry: &Entry, location: &DiskLocation, path: &Path) -> Result<()> {
+        let disk = self.open_source(entry, location, false)?;
+        let _locks = match disk.exclude_writers() {
+            Err(StorageError::InUse(_)) if location.file.is_sealed_layer() => return Err(Wait::Layers.into()),
+            locks => locks?,
+        };
+        Ok(disk.content()?.export(path, location.file.size, &entry.monitor)?)
     }
 
     /// The file of a finished export, with its digest.

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::firmware::placed::GuestState;
+use super::layers::LayeredDisk;
 use super::outcome::{Result, Wait};
 use super::record::Record;
 use super::tasks::Tasks;
@@ -40,6 +41,8 @@ pub(super) struct Interference {
     pub(super) scratch_files: Vec<PathBuf>,
     /// A file that the paused guest may be using in place of the disk that is moved.
     pub(super) overlay: Option<PathBuf>,
+    /// The disks whose lists of layers must say what the guest has, before it may write.
+    pub(super) layered: Vec<LayeredDisk>,
     is_frozen: bool,
     is_paused: bool,
 }
@@ -72,6 +75,11 @@ impl Guest<'_> {
             self.note(|interference| interference.is_paused = true)?;
         }
         Ok(self.tasks.storage.libvirt.set_paused(self.vm, true)?)
+    }
+
+    /// Whether it has run until this task paused it.
+    pub(super) const fn will_resume(&self) -> bool {
+        self.interference.is_paused
     }
 
     /// Ends the pause and the freeze before the rest of the work.
@@ -195,6 +203,9 @@ impl Tasks {
                 lock(&self.storage.noted_vms).remove(&vm);
                 reached("move: recorded");
             }
+            for disk in &guest.interference.layered {
+                self.follow_layers(vm, disk)?;
+            }
             guest.resume()?;
             if !guest.interference.scratch_files.is_empty() && !libvirt.end_backup(vm)? {
                 return Ok(false);
@@ -249,7 +260,8 @@ impl HostStorage {
     /// Resumes a guest, unless a job of this or an earlier daemon relies on its pause.
     pub(crate) fn resume(&self, vm: VmUid) -> Result<(), BackendError> {
         let noted = std::fs::read(self.paths.jobs_dir.join(vm.to_string())).unwrap_or_default();
-        let is_switching = serde_json::from_slice(&noted).is_ok_and(|noted: Interference| noted.switch.is_some());
+        let is_switching = serde_json::from_slice(&noted)
+            .is_ok_and(|noted: Interference| noted.switch.is_some() || !noted.layered.is_empty());
         if is_switching || lock(&self.interrupted_vms).contains_key(&vm) {
             let message = "a storage job needs it paused for a moment".into();
             return Err(BackendError::Failed { reason: "StorageJob", operation: format!("resuming VM {vm}"), message });

@@ -183,7 +183,7 @@ impl Tasks {
 
     pub(super) fn fetch_image(&self, entry: &Entry, digest: Sha256Digest, from: &Peer) -> Result<()> {
         self.add_image_from(entry, digest, &format!("host {}", from.name), |file, space| {
-            let received = self.receive(entry, from, Subject::Image(digest.to_string()), file, space);
+            let received = self.receive(entry, from, Subject::Image(digest.to_string()), file, space, None);
             // Without waiting, because the leader knows other hosts that have it.
             received.map(drop).map_err(|error| failure!("cannot fetch the image: {error}"))
         })
@@ -231,7 +231,7 @@ impl Tasks {
         }
         for domain in storage.libvirt.scan()? {
             let disks = storage.libvirt.live_domain(domain.metadata.vm)?.into_iter().flat_map(|live| live.disks);
-            used.extend(disks.map(|disk| disk.image.unwrap_or(disk.path)));
+            used.extend(disks.map(|mut disk| disk.lower.pop().unwrap_or(disk.path)));
         }
         for digest in digests {
             // A copy that runs may have no disk yet whose header names the image.
@@ -252,6 +252,7 @@ fn needs_image(work: &Work, digest: Sha256Digest) -> bool {
     match work {
         Work::Copy { copies, .. } => copies.iter().any(|copy| copy.source.iter().chain([&copy.target]).any(has_it)),
         Work::Export(disk) => has_it(disk),
+        Work::Merge(merge) => merge.removed.iter().any(has_it),
         Work::PoolImages { work: PoolImageWork::Store { digest: stored, .. }, .. } => *stored == digest,
         Work::Import { .. }
         | Work::FetchImage { .. }

@@ -12,8 +12,8 @@ use std::thread;
 use berth_hoststorage::disk::Disk;
 use berth_libvirt::block::LiveDisk;
 use berth_libvirt::killpoint::reached;
-use berth_model::storage::{CopyMethod, PoolKind, PoolOnHost, SnapshotConsistency};
-use berth_model::{Millis, VmUid};
+use berth_model::storage::{CopyMethod, CopyTask, PoolKind, PoolOnHost, SnapshotConsistency};
+use berth_model::{Bytes, Millis, VmUid};
 
 use super::POLL_INTERVAL;
 use super::copy::full_copy;
@@ -33,6 +33,7 @@ pub(super) struct LiveCopy<'a> {
     pub(super) disk: &'a LiveDisk,
     pub(super) target: &'a Disk,
     pub(super) method: CopyMethod,
+    pub(super) task: &'a CopyTask,
 }
 
 impl LiveCopy<'_> {
@@ -49,18 +50,37 @@ impl Tasks {
         freeze: Millis,
         copies: &[LiveCopy<'_>],
     ) -> Result<SnapshotConsistency> {
-        let (clones, others): (Vec<_>, Vec<_>) = copies.iter().partition(|copy| copy.method == CopyMethod::Reflink);
+        let (layered, others): (Vec<_>, Vec<_>) = copies.iter().partition(|copy| copy.method == CopyMethod::Layer);
+        // The boot disk comes first.
+        let with_memory = copies.first().filter(|copy| copy.task.options.with_memory);
+        let (clones, others): (Vec<_>, Vec<_>) =
+            others.into_iter().partition(|copy| copy.method == CopyMethod::Reflink);
         let (pulled, mirrors): (Vec<_>, Vec<_>) = others.into_iter().partition(|copy| copy.has_thin_target());
-        let consistency = self.with_guest(vm, |guest| {
+        let (consistency, sealed) = self.with_guest(vm, |guest| {
             pulled.iter().try_for_each(|copy| self.create_thin_target(entry, guest, copy))?;
             self.start_mirrors(entry, guest, &mirrors)?;
             reached("live copy: started");
             self.wait_for_mirrors(entry, vm, &mirrors, false)?;
-            let ((), consistency) = guest.freeze_for(freeze, Guest::pause)?;
+            let prepared = layered.iter().map(|copy| self.prepare_layer(guest, copy));
+            let (new_layers, sealed): (Vec<_>, Vec<_>) = prepared.collect::<Result<_>>()?;
+            let ((), consistency) = match with_memory {
+                // It would wake up frozen.
+                Some(_) => {
+                    (guest.pause()?, SnapshotConsistency::Crash { reason: "the rest is in its saved memory".into() })
+                }
+                None => guest.freeze_for(freeze, Guest::pause)?,
+            };
             reached("live copy: paused");
             self.wait_for_mirrors(entry, vm, &mirrors, true)?;
             mirrors.iter().try_for_each(|copy| self.storage.libvirt.end_mirror(vm, copy.disk, false))?;
             clones.iter().try_for_each(|copy| copy.target.share_blocks_of(&copy.source))?;
+            if !new_layers.is_empty() {
+                self.storage.libvirt.add_layers(vm, new_layers)?;
+                reached("layer: switched");
+            }
+            if let Some(boot_disk) = with_memory {
+                self.save_memory(entry, guest, boot_disk.target)?;
+            }
             let disks: Vec<_> = pulled.iter().map(|copy| (copy.disk.clone(), copy.source.scratch_path())).collect();
             let exports = if disks.is_empty() { Vec::new() } else { self.storage.libvirt.export_disks(vm, disks)? };
             // Fails unless QEMU has lived and stayed paused until now.
@@ -70,10 +90,28 @@ impl Tasks {
                 guest.resume()?;
                 self.pull(entry, vm, copy, &export, &pulled)?;
             }
-            Ok(consistency)
+            Ok((consistency, sealed))
         })?;
-        copies.iter().try_for_each(|copy| copy.target.adopt_copy())?;
+        for (LiveCopy { source, task, .. }, layer) in layered.into_iter().zip(sealed) {
+            source.tree().change(task.revision, |tree| {
+                tree.name_snapshot(task.target.file.id, source.location.file.id, layer)
+            })?;
+        }
+        [clones, pulled, mirrors].concat().iter().try_for_each(|copy| copy.target.adopt_copy())?;
         Ok(consistency)
+    }
+
+    fn save_memory(&self, entry: &Entry, guest: &Guest<'_>, snapshot: &Disk) -> Result<()> {
+        // QEMU takes its disks back only when the guest continues.
+        require!(guest.will_resume(), "the memory of a paused VM cannot be saved; resume it first");
+        entry.monitor.report("saving memory", 0, None);
+        self.storage.libvirt.save_memory(
+            guest.vm,
+            snapshot.memory_path(),
+            Bytes(snapshot.pool.directory().free_bytes()?),
+        )?;
+        reached("memory: saved");
+        Ok(std::fs::File::open(snapshot.memory_path())?.sync_all()?)
     }
 
     /// Only the record of the target tells whether the disk was moved.
@@ -147,10 +185,16 @@ impl Tasks {
                 target.backing().is_none() || target.backing() == source.backing(),
                 "the target has another image than its source"
             );
-            target.create_empty(libvirt.disk_size(guest.vm, disk)?, &entry.monitor)?;
+            let (size, is_shallow) =
+                (libvirt.disk_size(guest.vm, disk)?, target.backing().is_some() || target.is_in_tree());
+            if is_shallow && !target.is_in_tree() && !source.lower.is_empty() {
+                target.fill_from_lower_layers(source, size, &entry.monitor)?;
+            } else {
+                target.create_empty(size, &entry.monitor)?;
+            }
             guest.note(|interference| interference.mirrors.push(target.path.clone()))?;
             let (file, size) = (self.storage.volume_file(target)?, target.content()?.size);
-            libvirt.start_mirror(guest.vm, disk, file, size, target.backing().is_some())?;
+            libvirt.start_mirror(guest.vm, disk, file, size, is_shallow)?;
         }
         Ok(())
     }
@@ -174,7 +218,10 @@ impl Tasks {
                 (done, total) = (done + progress.0, total + progress.1);
                 are_ready &= live.disks.iter().any(|current| current.name == disk.name && current.is_mirror_ready);
             }
-            if are_ready && (done == total || !is_paused) {
+            let size = copies.iter().map(|copy| copy.source.location.file.size.0).sum();
+            if are_ready && (done == total || !is_paused)
+                || !is_paused && is_worth_a_pause(done, total, Bytes(size), polls)?
+            {
                 return Ok(());
             }
             entry.monitor.report("copying", done, Some(total));
@@ -186,6 +233,21 @@ impl Tasks {
             thread::sleep(POLL_INTERVAL * polls.min(10));
         }
     }
+}
+
+/// Whether a mirror that a busy guest keeps from getting ready has so little left that a short pause ends it. Fails if it
+/// is unlikely to get there.
+pub(super) fn is_worth_a_pause(done: u64, total: u64, disk_size: Bytes, polls: u32) -> Result<bool> {
+    const SMALL_REST: Bytes = Bytes::mib(64);
+    /// Some seconds, in which most mirrors get ready by themselves.
+    const MIN_POLLS: u32 = 30;
+    const MAX_PASSES: u64 = 5;
+    let is_small = done > 0 && total.saturating_sub(done) <= SMALL_REST.0;
+    require!(
+        is_small || done / MAX_PASSES <= disk_size.0,
+        "the guest writes faster than its disk is copied; try again when it is less busy"
+    );
+    Ok(is_small && polls >= MIN_POLLS)
 }
 
 /// Notes the record that the target gets if the guest switches to it.

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use berth_host::step::{DiskLocations, DomainSpec};
+use berth_hoststorage::disk::Disk;
+use berth_hoststorage::layers::{Pieces, Selection, TreeReceiver};
 use berth_hoststorage::moved;
 use berth_libvirt::{SpareSlots, VolumeFile};
 use berth_model::storage::{DiskLocation, DiskOwner, SnapshotConsistency};
@@ -46,6 +48,28 @@ impl HostStorage {
         Ok(())
     }
 
+    /// The snapshots of a local disk, and all else that lies below its top.
+    pub(crate) fn departing_layers(&self, volume: VolumeUid, locations: &DiskLocations) -> Result<Pieces> {
+        let disk = self.disk(&locate(volume, None, Bytes(0), locations))?;
+        Ok(disk.tree().pieces(disk.location.file.id, Selection { with_top: false, with_snapshots: true })?)
+    }
+
+    /// The local disks that are to get those.
+    pub(crate) fn arriving_trees(
+        &self,
+        domain: &DomainSpec,
+        local_disks: &[VolumeUid],
+    ) -> Result<BTreeMap<VolumeUid, (TreeReceiver, Disk)>> {
+        let mut trees = BTreeMap::new();
+        for (volume, location) in
+            disks_of(domain).filter(|(volume, at)| local_disks.contains(volume) && at.file.layers.is_some())
+        {
+            let disk = self.disk_with_image(&location)?;
+            trees.insert(volume, (TreeReceiver::new(disk.tree()), disk));
+        }
+        Ok(trees)
+    }
+
     /// Creates empty local disks in the sizes that the source has. Shared disks are only opened, because the guest is
     /// writing to them. Returns all disks, the boot disk first.
     pub(crate) fn prepare_arrival(
@@ -58,7 +82,8 @@ impl HostStorage {
         let (vm, stamp) = (domain.metadata.vm, domain.metadata.stamp);
         let mut files = Vec::new();
         for (volume, location) in disks_of(domain) {
-            let disk = self.disk_with_image(&location)?;
+            let mut disk = self.disk_with_image(&location)?;
+            super::layers::find_shared_tree(&mut disk)?;
             if local_disks.contains(&volume) {
                 let size = *sizes.get(&volume).ok_or_else(|| failure!("the source does not offer disk {volume}"))?;
                 let booked = location.file.size;
@@ -98,7 +123,7 @@ impl HostStorage {
 }
 
 /// The boot disk, and then the volumes.
-fn disks_of(domain: &DomainSpec) -> impl Iterator<Item = (VolumeUid, DiskLocation)> {
+pub(super) fn disks_of(domain: &DomainSpec) -> impl Iterator<Item = (VolumeUid, DiskLocation)> {
     let volumes = domain.disks().map(|disk| {
         let image = match &disk.spec.source {
             VolumeSource::Blank => None,

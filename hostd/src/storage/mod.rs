@@ -13,9 +13,13 @@ pub(crate) mod firmware;
 mod guest;
 mod guest_export;
 mod images;
+mod layers;
 mod live;
+mod memory;
+mod merge;
 mod migration;
 mod outcome;
+mod peer_copy;
 mod pool_images;
 mod probe;
 mod record;
@@ -44,7 +48,7 @@ use berth_libvirt::{BaseImage, DiskFormat, DiskKind, HostIoSupport, LibvirtBacke
 use berth_model::image::Sha256Digest;
 use berth_model::storage::{DiskFile, DiskLocation, Pool, PoolKind, PoolRef};
 use berth_model::volume::{self, VolumeSource};
-use berth_model::{Bytes, Stamp, Uid, VmUid, VolumeUid};
+use berth_model::{Bytes, Revision, Stamp, Uid, VmUid, VolumeUid};
 use tokio::sync::Notify;
 
 pub use outcome::{TaskError, Wait};
@@ -143,7 +147,7 @@ impl HostStorage {
     pub(crate) fn prepare_boot_disk(&self, domain: &DomainSpec) -> Result<(VolumeFile, SpareSlots), StorageError> {
         let vm = domain.metadata.vm;
         let location = locate(VolumeUid(vm.0), domain.boot_image(), domain.disk_size, &domain.locations);
-        let disk = self.disk_with_image(&location)?;
+        let disk = self.disk_for_guest(&domain.metadata, &location)?;
         let is_new = self.is_new(vm, &disk)?;
         let spare_slots = firmware::spare_slots(&disk)?;
         self.prepare(&domain.metadata, VolumeUid(vm.0), &disk, is_new)?;
@@ -170,14 +174,19 @@ impl HostStorage {
             VolumeSource::Image(image) => Some(image.sha256),
         };
         let location = locate(volume.volume, image, volume.spec.size, locations);
-        let disk = self.disk_with_image(&location)?;
+        let disk = self.disk_for_guest(user, &location)?;
         self.prepare(user, volume.volume, &disk, self.is_new(user.vm, &disk)?)?;
         self.volume_file(&disk)
     }
 
     /// Grows the device of an attached volume. QEMU grows files and RBD images itself.
-    pub(crate) fn grow_device(&self, volume: &volume::Disk, locations: &DiskLocations) -> Result<(), StorageError> {
-        let location = locate(volume.volume, None, volume.spec.size, locations);
+    pub(crate) fn grow_device(
+        &self,
+        volume: VolumeUid,
+        size: Bytes,
+        locations: &DiskLocations,
+    ) -> Result<(), StorageError> {
+        let location = locate(volume, None, size, locations);
         let kind = &location.pool.kind;
         if kind.has_overlays() || matches!(kind, PoolKind::Rbd(_)) { Ok(()) } else { self.disk(&location)?.grow() }
     }
@@ -229,6 +238,18 @@ impl HostStorage {
         Ok(())
     }
 
+    /// Ends the claims of jobs on its layers (invariant: Outdated jobs change no layers).
+    fn disk_for_guest(&self, user: &DomainMetadata, location: &DiskLocation) -> Result<Disk, StorageError> {
+        let mut disk = self.disk_with_image(location)?;
+        layers::find_shared_tree(&mut disk)?;
+        if disk.is_in_tree() && disk.exists()? {
+            disk.tree().close(Revision(user.stamp.epoch.0))?;
+            disk.read_layers()?;
+        }
+        memory::note_use(&disk, user.vm)?;
+        Ok(disk)
+    }
+
     /// With its image, unless it is a device that has the image's data already.
     fn disk_with_image(&self, location: &DiskLocation) -> Result<Disk, StorageError> {
         let mut disk = self.disk(location)?;
@@ -251,6 +272,7 @@ impl HostStorage {
     fn volume_file(&self, disk: &Disk) -> Result<VolumeFile, StorageError> {
         Ok(VolumeFile {
             path: disk.path.clone(),
+            lower: disk.lower.clone(),
             base_image: disk.backing().map(to_libvirt_image),
             kind: match disk.pool.as_ceph() {
                 Some(pool) => DiskKind::Rbd(Box::new(self.ceph_source(disk.location.pool.uid, pool)?)),
@@ -283,6 +305,7 @@ fn locate(volume: VolumeUid, image: Option<Sha256Digest>, size: Bytes, locations
         size,
         image,
         is_created_on_use: true,
+        layers: None,
     };
     DiskLocation { pool, file }
 }

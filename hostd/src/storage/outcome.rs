@@ -47,6 +47,9 @@ pub enum Wait {
     /// The guest did this in the middle of a copy, so the copy is of no single moment.
     #[error("another attempt, because the guest {0}")]
     Guest(&'static str),
+    /// An export is no job, so only the locks of the files keep it and a merge apart.
+    #[error("another reader or writer of the layers")]
+    Layers,
     /// It still holds the work directory.
     #[error("the converter of an earlier attempt")]
     Converter,
@@ -88,6 +91,7 @@ impl Wait {
             Self::Vm
             | Self::Guest(_)
             | Self::Converter
+            | Self::Layers
             | Self::Peer { .. }
             | Self::Pool { .. }
             | Self::CephClient(_) => {

@@ -19,6 +19,9 @@ pub(super) struct Record {
     pub(super) moment: u64,
     /// Only of a snapshot, because other disks change.
     pub(super) checksum: Option<Sha256Digest>,
+    /// Whether it is a snapshot that was not given one.
+    #[serde(default)]
+    pub(super) is_unchecked: bool,
     method: String,
     reason: String,
     consistency: Consistency,
@@ -39,7 +42,14 @@ impl Record {
             SnapshotConsistency::Frozen => Consistency::Frozen,
             SnapshotConsistency::Crash { reason } => Consistency::Crash(reason),
         };
-        Self { moment, checksum: None, method: provenance.method.name().into(), reason: provenance.reason, consistency }
+        Self {
+            moment,
+            checksum: None,
+            is_unchecked: false,
+            method: provenance.method.name().into(),
+            reason: provenance.reason,
+            consistency,
+        }
     }
 
     pub(super) fn read(disk: &Disk) -> Result<Option<Self>> {
@@ -61,7 +71,7 @@ impl Record {
     }
 
     pub(super) fn to_result(&self, disk: &Disk) -> Result<CopiedDisk> {
-        Ok(CopiedDisk { provenance: self.provenance()?, stored: disk.pool.stored(&disk.location.file)? })
+        Ok(CopiedDisk { provenance: self.provenance()?, stored: disk.stored()? })
     }
 
     pub(super) fn provenance(&self) -> Result<Provenance> {
@@ -72,9 +82,10 @@ impl Record {
     }
 }
 
-/// Compares a disk with its stored checksum. Returns whether it has one.
+/// Compares a disk with its stored checksum. Returns whether it has one, or needs none.
 pub(super) fn verify(disk: &Disk, compute: impl FnOnce() -> Result<Sha256Digest>) -> Result<bool> {
-    let Some(expected) = Record::read(disk)?.and_then(|record| record.checksum) else { return Ok(false) };
+    let Some(record) = Record::read(disk)? else { return Ok(false) };
+    let Some(expected) = record.checksum else { return Ok(record.is_unchecked) };
     require!(
         compute()? == expected,
         "the snapshot {} is damaged: its checksum has changed; use another snapshot",

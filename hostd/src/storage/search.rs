@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use berth_hoststorage::disk::Disk;
+use berth_hoststorage::layers::TreeFiles;
 use berth_hoststorage::moved;
 use berth_hoststorage::notes::Notes;
 use berth_hoststorage::sidecar::Sidecar;
 use berth_model::storage::{
-    CopyMethod, DiskFile, DiskListing, DiskLocation, DiskOwner, DiskSearch, FoundDisk, PoolRef, Provenance,
+    CopyMethod, DiskFile, DiskListing, DiskLocation, DiskOwner, DiskSearch, FoundDisk, InTree, PoolRef, Provenance,
     SnapshotConsistency,
 };
 use berth_model::{Bytes, Name, Revision, Stamp, Uid, VolumeUid};
@@ -27,6 +28,8 @@ struct OwnerFile {
     /// Pools without a directory keep their sidecars in the built-in one.
     pool: Name,
     device: Option<String>,
+    #[serde(default)]
+    tree: Option<Uid>,
 }
 
 impl OwnerFile {
@@ -40,7 +43,10 @@ impl OwnerFile {
 /// Call this before the disk is written, so that a complete disk always has its owner.
 pub(super) fn write_owner(disk: &Disk, owner: DiskOwner) -> Result<()> {
     let DiskFile { pool, device, .. } = disk.location.file.clone();
-    Ok(disk.write_sidecar(Sidecar::Owner, &serde_json::to_vec(&OwnerFile { owner, pool, device })?)?)
+    Ok(disk.write_sidecar(
+        Sidecar::Owner,
+        &serde_json::to_vec(&OwnerFile { owner, pool, device, tree: disk.location.file.tree() })?,
+    )?)
 }
 
 /// Lets a restored cluster find a disk that replaces a lost one. It has another name than its volume, and no job writes it.
@@ -109,6 +115,8 @@ impl Tasks {
 
     /// `None` if the disk is missing or incomplete. A LUN is listed nevertheless, because its earlier disks are gone.
     fn inspect(&self, volume: VolumeUid, pool: &PoolRef, id: Uid, device: Option<String>) -> Result<Option<FoundDisk>> {
+        let owner = OwnerFile::read(self.storage.pools.open(pool)?.notes(), id)?;
+        let tree = owner.as_ref().and_then(|file| file.tree);
         let file = DiskFile {
             pool: pool.name.clone(),
             host: None,
@@ -118,12 +126,13 @@ impl Tasks {
             size: Bytes(0),
             image: None,
             is_created_on_use: false,
+            layers: tree.map(InTree::disk),
         };
         let disk = self.storage.disk(&DiskLocation { pool: pool.clone(), file })?;
         let provenance = Record::read(&disk)?.map(|record| record.provenance()).transpose()?;
         // A disk that is named after its volume was created at its first use, in one step.
         let is_complete = provenance.is_some() || id == volume.0;
-        if device.is_none() && !(is_complete && disk.pool.activate(&disk.location.file)?) {
+        if device.is_none() && !(is_complete && disk.exists()?) {
             return Ok(None);
         }
         Ok(Some(FoundDisk {
@@ -133,13 +142,17 @@ impl Tasks {
             device,
             is_standalone: provenance.is_some() && !disk.is_overlay()?,
             provenance,
-            owner: OwnerFile::read(disk.pool.notes(), id)?.map(|file| file.owner),
+            owner: owner.map(|file| file.owner),
+            tree,
         }))
     }
 }
 
 /// The ID in the path of a file or a thin volume, or the name of a LUN.
 fn disk_name(path: &Path) -> Option<String> {
+    if let Some(disk) = TreeFiles::disk_at(path) {
+        return Some(disk.to_string());
+    }
     let name = path.file_name()?.to_str()?;
     Some(name.strip_suffix(".qcow2").or_else(|| name.strip_prefix("berth-")).unwrap_or(name).to_owned())
 }

@@ -75,7 +75,7 @@ pub struct Tasks {
     pub(super) next_transfer: Mutex<Instant>,
     pub(super) entries: Mutex<HashMap<Uid, Arc<Entry>>>,
     /// Limit how many tasks of each [`Queue`] work at the same time.
-    slots: [Semaphore; 7],
+    slots: [Semaphore; 8],
 }
 
 impl fmt::Debug for Tasks {
@@ -91,6 +91,7 @@ enum Queue {
     Copies,
     Backups,
     Verifications,
+    Merges,
     PoolImages,
     Quick,
 }
@@ -109,6 +110,12 @@ impl Queue {
             {
                 Self::Quick
             }
+            Work::Copy { copies, .. }
+                if copies.iter().all(|copy| copy.shares_layers() && !copy.options.with_memory) =>
+            {
+                Self::Quick
+            }
+            Work::Merge(_) => Self::Merges,
             Work::Copy { .. } | Work::Export(_) => Self::Copies,
             Work::Verify { .. } => Self::Verifications,
             Work::Delete(disk) if disk.pool.kind.is_for_backups() => Self::Backups,
@@ -294,7 +301,8 @@ impl Tasks {
             Work::SaveFirmware { vm, disk } => self.storage.prepare_departure(*vm, disk)?,
             Work::Delete(disk) if disk.pool.kind.is_for_backups() => self.delete_backup(entry, disk)?,
             Work::Verify { disks, bandwidth } => self.verify_backup(entry, disks, *bandwidth)?,
-            Work::Delete(disk) => self.storage.disk(disk)?.remove()?,
+            Work::Delete(disk) => super::layers::remove_with_snapshots(&self.storage.disk(disk)?)?,
+            Work::Merge(merge) => return self.merge(entry, merge),
             Work::Export(disk) => self.export(entry, disk)?,
         }
         Ok(JobResult::Done)

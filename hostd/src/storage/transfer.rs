@@ -7,6 +7,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant};
 
+use berth_hoststorage::layers::{Piece, Selection, TreeReceiver};
 use berth_hoststorage::moved::mark_moved;
 use berth_hoststorage::sidecar::Sidecar;
 use berth_hoststorage::sparse::{self, BlockHasher, Blocks};
@@ -38,6 +39,12 @@ const BURST: Duration = Duration::from_millis(20);
 
 pub(crate) type ChunkSender = mpsc::Sender<Result<v1::HostReadChunk, Status>>;
 
+/// Takes a disk that comes as several layers. Its own file then stays empty.
+pub(super) struct Layers {
+    pub(super) receiver: TreeReceiver,
+    pub(super) with_snapshots: bool,
+}
+
 impl Tasks {
     /// Blocks until the whole file is sent.
     pub(crate) fn send_image(&self, digest: Sha256Digest, chunks: &ChunkSender) -> Result<()> {
@@ -45,8 +52,13 @@ impl Tasks {
         send_end(chunks, size, checksum, None)
     }
 
-    /// A disk that waits for its first use is sent as an empty file. Blocks.
-    pub(crate) fn send_disk(&self, location: &DiskLocation, chunks: &ChunkSender) -> Result<()> {
+    /// A disk that waits for its first use is sent as an empty file. `layers` is none for a reader that knows none. Blocks.
+    pub(crate) fn send_disk(
+        &self,
+        location: &DiskLocation,
+        layers: Option<Selection>,
+        chunks: &ChunkSender,
+    ) -> Result<()> {
         // The reader describes the pool. Its marker ties that to the ticket, and a LUN has none.
         require!(location.file.device.is_none(), "a LUN is not read through another host");
         let disk = self.storage.disk(location)?;
@@ -54,9 +66,20 @@ impl Tasks {
         if self.storage.is_new(VmUid(location.file.id), &disk)? {
             return send_end(chunks, 0, BlockHasher::default().finish(0), None);
         }
-        let (size, checksum) = self.send_blocks(&disk.lock()?, chunks)?;
-        require!(size > 0, "the file {} is empty", disk.path.display());
-        record::verify(&disk, || Ok(checksum))?;
+        let (size, checksum) = if disk.lower.is_empty() && layers.is_none_or(|layers| !layers.with_snapshots) {
+            let (size, checksum) = self.send_blocks(&disk.lock()?, chunks)?;
+            require!(size > 0, "the file {} is empty", disk.path.display());
+            record::verify(&disk, || Ok(checksum))?;
+            (size, checksum)
+        } else {
+            let selection =
+                layers.ok_or_else(|| failure!("the disk has layers; upgrade berth-hostd on the host that reads it"))?;
+            disk.tree().pieces(location.file.id, selection)?.send(|Piece { part, offset, data, size }| {
+                self.limit_bandwidth(data.len() as u64);
+                send(chunks, v1::HostReadChunk { offset, data, size, part, ..Default::default() })
+            })?;
+            (0, BlockHasher::default().finish(0))
+        };
         if location.file.is_created_on_use {
             mark_moved(disk.pool.notes(), location.file.id, None);
         }
@@ -70,7 +93,7 @@ impl Tasks {
             if !data.is_empty() || offset.is_multiple_of(EMPTY_CHUNK_DISTANCE) {
                 hasher.update(offset, &data);
                 self.limit_bandwidth(data.len() as u64);
-                send(chunks, v1::HostReadChunk { offset, data, size, checksum: None, firmware: None })?;
+                send(chunks, v1::HostReadChunk { offset, data, size, ..Default::default() })?;
             }
         }
         Ok((size, hasher.finish(size)))
@@ -92,10 +115,17 @@ impl Tasks {
         subject: Subject,
         file: &File,
         max_size: u64,
+        mut layers: Option<&mut Layers>,
     ) -> Result<v1::HostReadChunk> {
         let crash_point = if matches!(subject, Subject::Image(_)) { "fetch: receiving" } else { "copy: receiving" };
         let (sender, mut chunks) = mpsc::channel(QUEUE_LENGTH);
-        let reading = Box::pin(read_from(peer.clone(), subject, self.credentials.clone(), sender.clone()));
+        let request = v1::HostReadRequest {
+            ticket: peer.ticket.clone(),
+            subject: Some(subject),
+            takes_parts: layers.is_some(),
+            with_snapshots: layers.as_ref().is_some_and(|layers| layers.with_snapshots),
+        };
+        let reading = Box::pin(read_from(peer.clone(), request, self.credentials.clone(), sender.clone()));
         tokio::spawn(entry.cancelled.clone().run_until_cancelled_owned(async move {
             if let Err(status) = reading.await {
                 let _ = sender.send(Err(status)).await;
@@ -119,6 +149,13 @@ impl Tasks {
                 // That includes a used or expired ticket, because the leader sends new ones.
                 Err(status) => return Err(Wait::Peer { host: host.clone(), message: status.message().into() }.into()),
             };
+            if let Some(layers) = layers.as_mut().filter(|_| !chunk.part.is_empty()) {
+                let v1::HostReadChunk { part, offset, data, size, .. } = chunk;
+                layers.receiver.accept(&Piece { part, offset, data, size })?;
+                reached(crash_point);
+                entry.monitor.report(&phase, offset, Some(size));
+                continue;
+            }
             require!(
                 chunk.size <= max_size,
                 "the file of host {host} has {}, but there is space for only {}",
@@ -150,7 +187,14 @@ impl Tasks {
 fn send_end(chunks: &ChunkSender, size: u64, checksum: Sha256Digest, firmware: Option<Vec<u8>>) -> Result<()> {
     send(
         chunks,
-        v1::HostReadChunk { offset: size, data: Vec::new(), size, checksum: Some(checksum.to_string()), firmware },
+        v1::HostReadChunk {
+            offset: size,
+            data: Vec::new(),
+            size,
+            checksum: Some(checksum.to_string()),
+            firmware,
+            part: String::new(),
+        },
     )
 }
 
@@ -158,12 +202,16 @@ fn send(chunks: &ChunkSender, chunk: v1::HostReadChunk) -> Result<()> {
     chunks.blocking_send(Ok(chunk)).map_err(|_| failure!("the other host has stopped reading"))
 }
 
-async fn read_from(peer: Peer, subject: Subject, credentials: Credentials, chunks: ChunkSender) -> Result<(), Status> {
+async fn read_from(
+    peer: Peer,
+    request: v1::HostReadRequest,
+    credentials: Credentials,
+    chunks: ChunkSender,
+) -> Result<(), Status> {
     let stalled = |_| Status::unavailable(format!("it sent nothing for {} s", STALL_TIMEOUT.as_secs()));
     let expected = ExpectedPeer::with_name(Role::Host, peer.name.as_str());
     let (channel, _) = connection::connect(&peer.address, &credentials, expected).await.map_err(Status::unavailable)?;
     let mut client = HostTransferServiceClient::new(channel);
-    let request = v1::HostReadRequest { ticket: peer.ticket, subject: Some(subject) };
     let mut stream = timeout(STALL_TIMEOUT, client.read(request)).await.map_err(stalled)??.into_inner();
     while let Some(chunk) = timeout(STALL_TIMEOUT, stream.message()).await.map_err(stalled)?? {
         if chunks.send(Ok(chunk)).await.is_err() {

@@ -195,6 +195,23 @@ impl AsFd for Directory {
     }
 }
 
+/// Like [`Directory::open_file`], for a directory that is not open.
+pub(crate) fn open_path(path: &Path) -> Result<File, StorageError> {
+    let (dir, name) = split_path(path)?;
+    dir.open_file(&name).map_err(StorageError::io("opening", path))
+}
+
+/// The same for [`Directory::create_new`].
+pub(crate) fn create_path(path: &Path) -> Result<File, StorageError> {
+    let (dir, name) = split_path(path)?;
+    dir.create_new(&name, OFlag::empty()).map_err(StorageError::io("creating", path))
+}
+
+fn split_path(path: &Path) -> Result<(Directory, String), StorageError> {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    Ok((Directory::open(path.parent().unwrap_or(path))?, name))
+}
+
 /// A name for a temporary file that no other thread or host uses.
 pub(crate) fn unique_name(purpose: &str) -> String {
     format!(".{purpose}-{:x}", RandomState::new().hash_one(purpose))

@@ -8,25 +8,32 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use berth_diskformat::ImageFormat;
+use berth_host::layers::LayerTree;
+use berth_model::Bytes;
 use berth_model::image::Sha256Digest;
 use berth_model::storage::{CopyMethod, DiskFile, DiskLocation, Provenance};
-use berth_model::{Bytes, VmUid};
-use nix::fcntl::OFlag;
 
 use crate::images::BaseImage;
+use crate::layers::{TreeFiles, space_of};
 use crate::monitor::Monitor;
-use crate::overlay::{check_header, file_name};
+use crate::notes::Notes;
+use crate::overlay::{check_header, read_header};
 use crate::pool::{CloneSource, Pool, Pools};
 use crate::sidecar::{Sidecar, scratch_name};
 use crate::sparse::{self, BlockHasher, Blocks};
-use crate::{StorageError, moved, qemu_img};
+use crate::{StorageError, directory, layout, moved, qemu_img};
 
 /// A disk, whether it exists or not.
 #[derive(Debug)]
 pub struct Disk {
     pub location: DiskLocation,
     pub pool: Box<dyn Pool>,
+    /// With layers: that of its top.
     pub path: PathBuf,
+    /// The paths of its other layers, from the top down.
+    pub lower: Vec<PathBuf>,
+    /// None unless its pool has a list of layers for it.
+    listed: Option<LayerTree>,
     /// The image of its location. The caller sets it before it creates the disk or reads what a guest sees.
     pub image: Option<BaseImage>,
 }
@@ -51,6 +58,16 @@ impl Content {
         Ok(Self { options: qemu_img::file_options(path, format, image), size })
     }
 
+    /// Of qcow2 files that lie on each other, the top first. Only the header of the last must name the right file.
+    pub(crate) fn of_chain(chain: &[PathBuf], image: Option<&BaseImage>) -> Result<Self, StorageError> {
+        let mut size = Bytes(0);
+        for (height, path) in chain.iter().rev().enumerate() {
+            let file = directory::open_path(path)?;
+            size = if height == 0 { check_header(&file, path, image)? } else { read_header(&file, path)? }.virtual_size;
+        }
+        Ok(Self { options: qemu_img::chain_options(chain, image), size })
+    }
+
     /// Creates an empty qcow2 file outside of any pool.
     pub fn create_file(path: &Path, size: Bytes) -> Result<Self, StorageError> {
         qemu_img::run("create", ["-q", "-f", "qcow2", &path.to_string_lossy(), &size.0.to_string()])?;
@@ -72,7 +89,65 @@ impl Content {
 impl Disk {
     pub fn new(pools: &Pools, location: &DiskLocation) -> Result<Self, StorageError> {
         let pool = pools.open(&location.pool)?;
-        Ok(Self { path: pool.path(&location.file)?, location: location.clone(), pool, image: None })
+        let path = pool.path(&location.file)?;
+        let mut disk = Self { path, lower: Vec::new(), listed: None, location: location.clone(), pool, image: None };
+        disk.read_layers().map(|()| disk)
+    }
+
+    /// Any file may have one, because controllers that were restored from a backup do not know of later snapshots.
+    pub fn tree(&self) -> TreeFiles {
+        let file = &self.location.file;
+        TreeFiles::new(self.pool.directory().path(), file.tree().unwrap_or(file.id))
+    }
+
+    pub const fn is_in_tree(&self) -> bool {
+        self.listed.is_some()
+    }
+
+    /// Call this after its tree has changed.
+    pub fn read_layers(&mut self) -> Result<(), StorageError> {
+        if self.is_device() {
+            return Ok(());
+        }
+        let (files, id) = (self.tree(), self.location.file.id);
+        self.listed = files.read()?;
+        self.lower = match self.listed.as_ref().map(|tree| (tree, tree.layer_of(id))) {
+            None => vec![self.pool.path(&self.location.file)?],
+            Some((tree, Ok(top))) => files.paths_of(tree, top),
+            // No file has this name.
+            Some((_, Err(_))) => vec![files.directory_path().join(id.as_str())],
+        };
+        self.path = self.lower.remove(0);
+        Ok(())
+    }
+
+    pub fn exists(&self) -> Result<bool, StorageError> {
+        if !self.is_in_tree() {
+            return self.pool.activate(&self.location.file);
+        }
+        self.path.try_exists().map_err(StorageError::io("opening", &self.path))
+    }
+
+    /// The space that it takes, including blocks that it shares, but not the layers of older snapshots.
+    pub fn stored(&self) -> Result<Bytes, StorageError> {
+        if self.is_in_tree() {
+            return self.tree().stored(self.location.file.id);
+        }
+        Ok(self.pool.stored(&self.location.file)?.saturating_add(space_of(&self.memory_path())))
+    }
+
+    /// Where the saved memory of its guest is, if it has any.
+    pub fn memory_path(&self) -> PathBuf {
+        let name = Sidecar::Memory.name(self.location.file.id);
+        if self.location.file.is_sealed_layer() {
+            self.tree().directory_path().join(name)
+        } else {
+            self.pool.directory().path_of(&name)
+        }
+    }
+
+    fn chain(&self) -> Vec<PathBuf> {
+        [std::slice::from_ref(&self.path), &self.lower].concat()
     }
 
     /// Also true in Ceph. Otherwise it is a qcow2 file.
@@ -92,7 +167,7 @@ impl Disk {
 
     /// Whether it waits for its first use. Any other missing disk is an error.
     pub fn is_uncreated(&self) -> Result<bool, StorageError> {
-        match self.pool.activate(&self.location.file)? {
+        match self.exists()? {
             false if !self.location.file.is_created_on_use => Err(StorageError::DiskMissing(self.path.clone())),
             true => Ok(false),
             // A guest has used it.
@@ -101,7 +176,7 @@ impl Disk {
             }
             false => {
                 moved::check_not_moved(self.pool.notes(), &self.location.file)?;
-                if self.read_sidecar(Sidecar::Used)?.is_some() {
+                if self.is_in_tree() || self.read_sidecar(Sidecar::Used)?.is_some() {
                     return Err(StorageError::DiskMissing(self.path.clone()));
                 }
                 Ok(true)
@@ -121,11 +196,25 @@ impl Disk {
     }
 
     pub fn grow(&self) -> Result<(), StorageError> {
-        self.pool.grow(&self.location.file, self.backing())
+        let file = &self.location.file;
+        if !self.is_in_tree() {
+            return self.pool.grow(file, self.backing());
+        }
+        if self.content()?.size < file.size {
+            qemu_img::resize(&self.chain(), self.backing(), file.size)?;
+        }
+        Ok(())
     }
 
     /// Creates it as the target of a copy.
     pub fn create_empty(&self, size: Bytes, monitor: &Monitor) -> Result<(), StorageError> {
+        if self.is_in_tree() {
+            self.create_file()?;
+            return match self.lower.first() {
+                Some(lower) => layout::write_layer(&self.path, lower, size),
+                None => layout::write_thin(&self.path, self.backing(), size),
+            };
+        }
         self.pool.create(&DiskFile { size, ..self.location.file.clone() }, self.backing(), monitor)
     }
 
@@ -146,42 +235,37 @@ impl Disk {
 
     /// Creates the file for a copy of another qcow2 file, which needs [`Self::adopt_copy`] afterwards.
     pub fn create_file(&self) -> Result<File, StorageError> {
-        let name = file_name(VmUid(self.location.file.id));
-        self.pool.directory().create_new(&name, OFlag::empty()).map_err(StorageError::io("creating", &self.path))
+        directory::create_path(&self.path)
     }
 
     /// Checks a copy of all bytes of another disk, and removes the dirty bitmaps of that disk from it.
     pub fn adopt_copy(&self) -> Result<(), StorageError> {
         if !self.is_device() {
             self.content()?;
-            // The lowest of the header's autoclear features says whether there are bitmaps.
-            let mut features = [0];
-            self.open()?.read_exact_at(&mut features, 95).map_err(StorageError::io("reading", &self.path))?;
-            if features[0] & 1 != 0 {
-                qemu_img::remove_bitmaps(&self.path, |_| false)?;
-            }
+            qemu_img::remove_bitmaps(&self.path, |_| false)?;
         }
         self.grow()
     }
 
     pub fn open(&self) -> Result<File, StorageError> {
-        let name = file_name(VmUid(self.location.file.id));
-        let file = if self.is_device() { File::open(&self.path) } else { self.pool.directory().open_file(&name) };
-        file.map_err(StorageError::io("opening", &self.path))
+        if self.is_device() {
+            File::open(&self.path).map_err(StorageError::io("opening", &self.path))
+        } else {
+            directory::open_path(&self.path)
+        }
     }
 
     /// Opens it for reading. No QEMU can write to it until the file is closed.
     pub fn lock(&self) -> Result<File, StorageError> {
-        let file = self.open()?;
-        let is_unused = sparse::exclude_writers(&file).map_err(StorageError::io("locking", &self.path))?;
-        if is_unused { Ok(file) } else { Err(StorageError::InUse(self.path.clone())) }
+        sparse::lock(self.open()?, &self.path)
     }
 
     /// Fails if a guest may write to it. Outside Ceph, none can begin to until the result is dropped.
-    pub fn exclude_writers(&self) -> Result<Option<File>, StorageError> {
+    pub fn exclude_writers(&self) -> Result<Vec<File>, StorageError> {
+        let lower = self.lower.iter().map(|path| sparse::lock(directory::open_path(path)?, path));
         match self.pool.as_ceph() {
-            Some(ceph) => ceph.check_no_writer(self.location.file.id).map(|()| None),
-            None => self.lock().map(Some),
+            Some(ceph) => ceph.check_no_writer(self.location.file.id).map(|()| Vec::new()),
+            None => lower.chain([self.lock()]).collect(),
         }
     }
 
@@ -191,7 +275,7 @@ impl Disk {
         }
         let file = self.open()?;
         if !self.is_device() {
-            return Content::of_file(&self.path, ImageFormat::Qcow2, self.backing());
+            return Content::of_chain(&self.chain(), self.backing());
         }
         let size = sparse::length_of(&file).map_err(StorageError::io("reading", &self.path))?;
         Ok(Content { options: qemu_img::device_options(&self.path), size: Bytes(size) })
@@ -202,7 +286,8 @@ impl Disk {
         if self.is_device() {
             return Ok(false);
         }
-        let header = berth_diskformat::read_disk_header(&self.open()?);
+        let header =
+            berth_diskformat::read_disk_header(&directory::open_path(self.lower.last().unwrap_or(&self.path))?);
         let header = header
             .map_err(|error| StorageError::DiskMismatch { path: self.path.clone(), message: error.to_string() })?;
         Ok(header.backing.is_some())
@@ -213,8 +298,10 @@ impl Disk {
         if let Some(ceph) = self.pool.as_ceph() {
             return Ok(berth_diskformat::sector_size_of_start(&ceph.read_start(self.location.file.id)?));
         }
-        let file = self.backing().map_or_else(|| self.open().ok(), |image| File::open(&image.path).ok());
-        Ok(file.and_then(|file| berth_diskformat::sector_size(&file).ok()).unwrap_or(512))
+        let paths = self.backing().map_or_else(|| self.chain(), |image| vec![image.path.clone()]);
+        // Any layer may have the partition table.
+        let sizes = paths.iter().filter_map(|path| berth_diskformat::sector_size(&File::open(path).ok()?).ok());
+        Ok(sizes.max().unwrap_or(512))
     }
 
     /// Creates it with the data of its image, or with zeros.
@@ -238,7 +325,16 @@ impl Disk {
 
     /// Creates it with this content.
     pub fn fill_from(&self, content: &Content, monitor: &Monitor) -> Result<(), StorageError> {
-        self.create_for_content(content.size.max(self.location.file.size), monitor)?;
+        self.fill_to_size(content, content.size.max(self.location.file.size), monitor)
+    }
+
+    /// Creates it with what lies below the top of a disk that a guest has open, so that a mirror needs to add only the top.
+    pub fn fill_from_lower_layers(&self, source: &Self, size: Bytes, monitor: &Monitor) -> Result<(), StorageError> {
+        self.fill_to_size(&Content::of_chain(&source.lower, source.backing())?, size, monitor)
+    }
+
+    fn fill_to_size(&self, content: &Content, size: Bytes, monitor: &Monitor) -> Result<(), StorageError> {
+        self.create_for_content(size, monitor)?;
         qemu_img::convert(&content.options, &self.content()?.options, self.starts_as_zeros(), content.size, monitor)
     }
 
@@ -246,6 +342,7 @@ impl Disk {
     pub fn choose_method(&self, source: &Disk) -> Result<Provenance, StorageError> {
         let (method, reason) = match self.pool.clone_obstacle(source.as_clone_source())? {
             Some(obstacle) => (CopyMethod::FullCopy, obstacle),
+            None if source.is_in_tree() => (CopyMethod::FullCopy, "the source has layers".into()),
             None if self.backing() != source.backing() => {
                 (CopyMethod::FullCopy, "it includes the data of the image".into())
             }
@@ -271,7 +368,11 @@ impl Disk {
         let provenance = self.choose_method(source)?;
         if provenance.method == CopyMethod::Reflink {
             self.share_blocks_of(source)?;
-        } else if self.takes_any_layout() && !source.is_device() && self.backing() == source.backing() {
+        } else if self.takes_any_layout()
+            && !source.is_device()
+            && source.lower.is_empty()
+            && self.backing() == source.backing()
+        {
             let (file, failed) = (self.create_file()?, |error| StorageError::io("writing", &self.path)(error));
             let length = source
                 .read_blocks("copying", monitor, |offset, block| file.write_all_at(block, offset).map_err(failed))?;
@@ -348,11 +449,27 @@ impl Disk {
     }
 
     pub fn read_sidecar(&self, sidecar: Sidecar) -> Result<Option<Vec<u8>>, StorageError> {
-        self.pool.notes().read(&sidecar.name(self.location.file.id))
+        Ok(self.with_notes(|notes| notes.read(&sidecar.name(self.location.file.id)))?.flatten())
     }
 
     pub fn write_sidecar(&self, sidecar: Sidecar, content: &[u8]) -> Result<(), StorageError> {
-        self.pool.notes().write(&sidecar.name(self.location.file.id), content)
+        let written = self.with_notes(|notes| notes.write(&sidecar.name(self.location.file.id), content))?;
+        written.ok_or_else(|| StorageError::DiskMissing(self.tree().directory_path()))
+    }
+
+    pub fn remove_sidecar(&self, sidecar: Sidecar) -> Result<(), StorageError> {
+        self.with_notes(|notes| notes.remove(&sidecar.name(self.location.file.id))).map(drop)
+    }
+
+    /// Those of a sealed layer are in its tree, with which they move. `None` if that is missing.
+    fn with_notes<T>(
+        &self,
+        work: impl FnOnce(&dyn Notes) -> Result<T, StorageError>,
+    ) -> Result<Option<T>, StorageError> {
+        if !self.location.file.is_sealed_layer() {
+            return work(self.pool.notes()).map(Some);
+        }
+        self.tree().directory()?.map(|dir| work(&dir)).transpose()
     }
 
     /// Fails if a guest writes to it. A missing disk is no error.
@@ -362,11 +479,12 @@ impl Disk {
         if let Err(error @ (StorageError::InUse(_) | StorageError::OpenInCeph { .. })) = unused {
             return Err(error);
         }
-        Sidecar::remove_all(dir, id)?;
+        self.with_notes(|notes| Sidecar::remove_all(notes, id))?;
+        self.pool.directory().remove_written(&Sidecar::Memory.name(id))?;
         // That of a LUN stays: it outdates what other hosts have stored about earlier disks on this LUN.
         if self.location.file.device.is_none() {
             dir.remove(&Sidecar::Owner.name(id))?;
         }
-        self.pool.remove(&self.location.file)
+        if self.is_in_tree() { self.tree().remove(id).map(drop) } else { self.pool.remove(&self.location.file) }
     }
 }

@@ -30,6 +30,13 @@ pub(crate) fn write_thin(path: &Path, image: Option<&BaseImage>, size: Bytes) ->
     qemu_img::run("create", arguments).map(drop)
 }
 
+/// Writes an empty layer for the qcow2 file `lower`, which a guest may still have open, into an empty file.
+pub(crate) fn write_layer(path: &Path, lower: &Path, size: Bytes) -> Result<(), StorageError> {
+    let arguments = ["-q", "-u", "-f", "qcow2", "-o", THIN, "-F", "qcow2", "-b"].map(OsString::from);
+    qemu_img::run("create", arguments.into_iter().chain([lower.into(), path.into(), size.0.to_string().into()]))
+        .map(drop)
+}
+
 /// Writes a disk whose every block has its place, with the data of `image` in it, into an empty file.
 ///
 /// Its header names the image although nothing is read from there: copies and backups then treat it as any overlay.

@@ -16,6 +16,7 @@ pub mod disk;
 pub use berth_diskformat as format;
 pub mod images;
 mod iso;
+pub mod layers;
 mod layout;
 pub mod monitor;
 pub mod moved;
@@ -83,6 +84,8 @@ pub enum StorageError {
     Ceph(#[from] berth_rbd::Error),
     #[error(transparent)]
     Hypervisor(BackendError),
+    #[error("the layers in {} cannot be used: {source}", path.display())]
+    Layers { path: PathBuf, source: berth_host::layers::LayerError },
     /// A pool cannot be used; a sentence with cause and remedy.
     #[error("{0}")]
     Pool(String),
@@ -125,7 +128,7 @@ impl StorageError {
             Self::InUse(_) | Self::OpenInCeph { .. } => "DeviceInUse",
             Self::Ceph(error) if error.is(Errno::ENOSPC) || error.is(Errno::EDQUOT) => "NoSpace",
             Self::Pool(_) | Self::Ceph(_) | Self::Hypervisor(_) => "PoolUnavailable",
-            Self::Io { .. } | Self::QemuImg { .. } | Self::TooLarge { .. } => "StorageFailed",
+            Self::Io { .. } | Self::Layers { .. } | Self::QemuImg { .. } | Self::TooLarge { .. } => "StorageFailed",
             Self::Cancelled => "Cancelled",
         }
     }

@@ -17,6 +17,7 @@ use nix::fcntl::OFlag;
 
 use crate::directory::{Directory, unique_name};
 use crate::images::BaseImage;
+use crate::layers::TreeFiles;
 use crate::monitor::Monitor;
 use crate::sidecar::Sidecar;
 use crate::{StorageError, layout, moved, qemu_img};
@@ -139,16 +140,16 @@ impl DiskDirectory {
             qemu_img::set_image_path(&path, base)?;
         }
         if header.virtual_size < size {
-            // QEMU does not resize a disk with a bitmap that was in use during a crash.
-            qemu_img::remove_bitmaps(&path, |_| true)?;
-            let options = qemu_img::file_options(&path, ImageFormat::Qcow2, base);
-            qemu_img::run("resize", ["-q", "--image-opts", &options, &size.0.to_string()])?;
+            qemu_img::resize(std::slice::from_ref(&path), base, size)?;
             tracing::info!(disk = %vm, from = %header.virtual_size, to = %size, "disk grown");
         }
         Ok(DiskFile { path, size: header.virtual_size.max(size) })
     }
 
     pub fn exists(&self, vm: VmUid) -> Result<bool, StorageError> {
+        if let Some(tree) = TreeFiles::new(self.dir.path(), vm.0).read()? {
+            return Ok(tree.layer_of(vm.0).is_ok());
+        }
         let status = self
             .dir
             .status(&file_name(vm))
@@ -167,6 +168,11 @@ impl DiskDirectory {
 
     /// The UEFI variables stay, because the VM may have another boot disk by now.
     pub(crate) fn remove_disk(&self, vm: VmUid) -> Result<bool, StorageError> {
+        let tree = TreeFiles::new(self.dir.path(), vm.0);
+        // Its snapshots may still read the file.
+        if tree.read()?.is_some() {
+            return tree.remove(vm.0);
+        }
         self.remove_temporary(vm)?;
         let removed = self.dir.remove(&file_name(vm)).map_err(StorageError::io("removing", self.vm_disk_path(vm)))?;
         if removed {
@@ -230,6 +236,13 @@ impl DiskDirectory {
     }
 }
 
+/// Fails unless the file is a qcow2 file that QEMU may open.
+pub(crate) fn read_header(file: &std::fs::File, path: &Path) -> Result<Header, StorageError> {
+    let other = |message: String| StorageError::DiskMismatch { path: path.into(), message };
+    let header = format::read_disk_header(file).map_err(|error| other(error.to_string()))?;
+    if header.format == ImageFormat::Qcow2 { Ok(header) } else { Err(other("it is not a qcow2 file".to_owned())) }
+}
+
 /// Checks that a file is a qcow2 disk with this image below it.
 pub(crate) fn check_header(
     file: &std::fs::File,
@@ -237,10 +250,7 @@ pub(crate) fn check_header(
     base: Option<&BaseImage>,
 ) -> Result<Header, StorageError> {
     let other = |reason: String| StorageError::DiskMismatch { path: path.into(), message: reason };
-    let header = format::read_disk_header(file).map_err(|error| other(error.to_string()))?;
-    if header.format != ImageFormat::Qcow2 {
-        return Err(other("it is not a qcow2 file".to_owned()));
-    }
+    let header = read_header(file, path)?;
     let (backing, base) = match (&header.backing, base) {
         (None, None) => return Ok(header),
         (Some(backing), Some(base)) => (backing, base),

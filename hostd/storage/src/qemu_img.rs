@@ -4,7 +4,10 @@
 //! CPU time sufficient, so it gets the same, set by `prlimit` of util-linux, which every Linux has.
 
 use std::ffi::OsStr;
-use std::path::Path;
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use berth_diskformat::ImageFormat;
 use berth_model::Bytes;
@@ -28,14 +31,21 @@ pub(crate) fn run(
 
 /// QEMU's options for a file. The image is named here, so the path in the file's header is never followed.
 pub(crate) fn file_options(path: &Path, format: ImageFormat, image: Option<&BaseImage>) -> String {
-    let layer = |prefix: &str, path: &Path, format: ImageFormat| {
+    stack_options([(path, format)].into_iter(), image)
+}
+
+/// The same for qcow2 files that lie on each other, the top first.
+pub(crate) fn chain_options(chain: &[PathBuf], image: Option<&BaseImage>) -> String {
+    stack_options(chain.iter().map(|path| (path.as_path(), ImageFormat::Qcow2)), image)
+}
+
+fn stack_options<'a>(files: impl Iterator<Item = (&'a Path, ImageFormat)>, image: Option<&'a BaseImage>) -> String {
+    let all = files.chain(image.map(|image| (image.path.as_path(), image.format)));
+    let options = all.enumerate().map(|(depth, (path, format))| {
+        let prefix = "backing.".repeat(depth);
         format!("{prefix}driver={},{prefix}file.driver=file,{prefix}file.filename={}", format.name(), escape(path))
-    };
-    let top = layer("", path, format);
-    match image {
-        Some(image) => format!("{top},{}", layer("backing.", &image.path, image.format)),
-        None => top,
-    }
+    });
+    options.collect::<Vec<_>>().join(",")
 }
 
 pub(crate) fn device_options(path: &Path) -> String {
@@ -66,22 +76,78 @@ pub(crate) fn convert(
 ) -> Result<(), StorageError> {
     let mut command =
         program::command("qemu-img", ["convert", "-p", "-n", "-t", "writeback", "--image-opts", "--target-image-opts"]);
-    let result =
-        program::watch(command.args(is_target_zero.then_some("--target-is-zero")).args([source, target]), |line| {
-            // Such as `(12.34/100%)`.
-            if let Some(percent) = line.split(['(', '.']).nth(1).and_then(|digits| digits.parse::<u64>().ok()) {
-                monitor.report("copying", size.0.saturating_mul(percent) / 100, Some(size.0));
-            }
-            monitor.check().map_err(|error| error.to_string())
-        });
+    command.args(is_target_zero.then_some("--target-is-zero")).args([source, target]);
+    run_with_progress("convert", &mut command, size, monitor, &|| Ok(()))
+}
+
+/// Writes the data of the top file into the one below it, and leaves the top as it is. An error of `check` ends that.
+pub(crate) fn commit(
+    chain: &str,
+    size: Bytes,
+    monitor: &Monitor,
+    check: &dyn Fn() -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
+    let mut command = program::command("qemu-img", ["commit", "-p", "-d", "--image-opts", chain]);
+    run_with_progress("commit", &mut command, size, monitor, check)
+}
+
+fn run_with_progress(
+    action: &'static str,
+    command: &mut Command,
+    size: Bytes,
+    monitor: &Monitor,
+    check: &dyn Fn() -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
+    let result = program::watch(command, |line| {
+        // Such as `(12.34/100%)`.
+        if let Some(percent) = line.split(['(', '.']).nth(1).and_then(|digits| digits.parse::<u64>().ok()) {
+            monitor.report("copying", size.0.saturating_mul(percent) / 100, Some(size.0));
+        }
+        monitor.check().and_then(|()| check()).map_err(|error| error.to_string())
+    });
     monitor.check()?;
-    result.map_err(|message| StorageError::QemuImg { action: "convert", message })
+    result.map_err(|message| check().err().unwrap_or(StorageError::QemuImg { action, message }))
+}
+
+/// Grows the top file of a chain.
+pub(crate) fn resize(chain: &[PathBuf], image: Option<&BaseImage>, size: Bytes) -> Result<(), StorageError> {
+    // QEMU does not resize a disk with a bitmap that was in use during a crash.
+    remove_bitmaps(&chain[0], |_| true)?;
+    run("resize", ["-q", "--image-opts", &chain_options(chain, image), &size.0.to_string()]).map(drop)
 }
 
 /// Writes the path that the image has on this host into the header of an overlay.
 pub(crate) fn set_image_path(path: &Path, image: &BaseImage) -> Result<(), StorageError> {
-    let arguments = ["-q", "-u", "-f", "qcow2", "-F", image.format.name(), "-b"].map(OsStr::new);
-    run("rebase", arguments.into_iter().chain([image.path.as_os_str(), path.as_os_str()])).map(drop)
+    set_backing_path(path, &image.path, image.format)
+}
+
+pub(crate) fn set_backing_path(path: &Path, backing: &Path, format: ImageFormat) -> Result<(), StorageError> {
+    let arguments = ["-q", "-u", "-f", "qcow2", "-F", format.name(), "-b"].map(OsStr::new);
+    run("rebase", arguments.into_iter().chain([backing.as_os_str(), path.as_os_str()])).map(drop)
+}
+
+/// Moves the complete dirty bitmaps of one qcow2 file to another of the same size.
+pub(crate) fn move_bitmaps(from: &Path, to: &Path) -> Result<(), StorageError> {
+    for name in remove_bitmaps(from, |_| true)? {
+        let arguments = ["--add", "--merge", &name, "-f", "qcow2", "-F", "qcow2", "-b"].map(OsStr::new);
+        let copied = run("bitmap", arguments.into_iter().chain([from.as_os_str(), to.as_os_str(), OsStr::new(&name)]));
+        // Without the bitmap, the next backup reads everything. With an empty one, it would miss writes.
+        if copied.is_err() {
+            remove_bitmaps(to, |found| found != name)?;
+        }
+        change_bitmap(from, "--remove", &name)?;
+    }
+    Ok(())
+}
+
+/// Quicker than asking QEMU.
+fn has_bitmaps(path: &Path) -> Result<bool, StorageError> {
+    // The lowest of the header's autoclear features.
+    let mut features = [0];
+    File::open(path)
+        .and_then(|file| file.read_exact_at(&mut features, 95))
+        .map_err(StorageError::io("reading", path))?;
+    Ok(features[0] & 1 != 0)
 }
 
 /// `operation` is `--add` or `--remove`.
@@ -91,6 +157,9 @@ pub(crate) fn change_bitmap(path: &Path, operation: &str, name: &str) -> Result<
 
 /// Removes the dirty bitmaps of a qcow2 file, except complete ones that `keep` accepts. Returns those.
 pub(crate) fn remove_bitmaps(path: &Path, keep: impl Fn(&str) -> bool) -> Result<Vec<String>, StorageError> {
+    if !has_bitmaps(path)? {
+        return Ok(Vec::new());
+    }
     let info = run("info", ["--output=json", "--image-opts", &file_options(path, ImageFormat::Qcow2, None)])?;
     let info: Value = serde_json::from_str(&info)
         .map_err(|error| StorageError::QemuImg { action: "info", message: error.to_string() })?;

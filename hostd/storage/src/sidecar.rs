@@ -20,6 +20,12 @@ pub enum Sidecar {
     Clients,
     /// Says that a disk which is created at its first use has had that use.
     Used,
+    /// Says that the disk has a directory of layers, without which its own file is outdated.
+    Layered,
+    /// The memory of a guest, which is too large to be read as the others are.
+    Memory,
+    /// Says that the disk is still as it was when that memory was saved.
+    Resume,
 }
 
 impl Sidecar {
@@ -30,6 +36,9 @@ impl Sidecar {
             Self::Owner => ".owner",
             Self::Clients => ".clients",
             Self::Used => ".used",
+            Self::Layered => ".layered",
+            Self::Memory => ".memory",
+            Self::Resume => ".resume",
         }
     }
 
@@ -37,7 +46,13 @@ impl Sidecar {
         match self {
             // As in release 0.1, a search for the UID of a plain volume finds only its disk.
             Self::Used => disk.as_str().to_uppercase() + self.suffix(),
-            Self::Record | Self::Firmware | Self::Owner | Self::Clients => format!("{disk}{}", self.suffix()),
+            Self::Record
+            | Self::Firmware
+            | Self::Owner
+            | Self::Clients
+            | Self::Layered
+            | Self::Memory
+            | Self::Resume => format!("{disk}{}", self.suffix()),
         }
     }
 
@@ -46,10 +61,10 @@ impl Sidecar {
         name.strip_suffix(self.suffix())?.parse().ok()
     }
 
-    /// Removes the scratch file and the sidecars of a disk, except [`Self::Owner`].
+    /// Removes the scratch file and the sidecars of a disk, except [`Self::Owner`] and [`Self::Layered`].
     pub(crate) fn remove_all(dir: &dyn Notes, disk: Uid) -> Result<(), StorageError> {
         dir.remove(&scratch_name(disk))?;
-        [Self::Record, Self::Firmware, Self::Clients, Self::Used]
+        [Self::Record, Self::Firmware, Self::Clients, Self::Used, Self::Memory, Self::Resume]
             .into_iter()
             .try_for_each(|sidecar| dir.remove(&sidecar.name(disk)))
     }

@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom};
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 
 use berth_model::image::Sha256Digest;
 use nix::errno::Errno;
@@ -13,6 +14,8 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use nix::unistd::{Whence, lseek};
 use sha2::{Digest as _, Sha256};
+
+use crate::StorageError;
 
 /// The size of a qcow2 cluster. Stored checksums depend on it.
 const BLOCK_BYTES: usize = 64 << 10;
@@ -73,6 +76,12 @@ impl BlockHasher {
     pub fn finish(self, length: u64) -> Sha256Digest {
         Sha256Digest(self.0.chain_update(length.to_be_bytes()).finalize().into())
     }
+}
+
+/// Fails if the file at this path is being written. Otherwise no QEMU can begin to until it is closed.
+pub(crate) fn lock(file: File, path: &Path) -> Result<File, StorageError> {
+    let is_unused = exclude_writers(&file).map_err(StorageError::io("locking", path))?;
+    if is_unused { Ok(file) } else { Err(StorageError::InUse(path.into())) }
 }
 
 /// Keeps QEMU and its tools from writing to the file until it is closed. Returns `false` if one of them is writing.

@@ -21,7 +21,7 @@ use berth_hoststorage::pool::Pools;
 use berth_libvirt::{LibvirtBackend, Options};
 use berth_model::image::Sha256Digest;
 use berth_model::storage::*;
-use berth_model::{Bytes, Millis, Uid, VmUid, VolumeUid};
+use berth_model::{Bytes, Millis, Revision, Uid, VmUid, VolumeUid};
 use berth_pki::{Credentials, Role};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -256,6 +256,7 @@ pub(crate) fn new_disk(pool: &PoolRef, image: Option<Sha256Digest>) -> DiskLocat
             size: Bytes::mib(30),
             image,
             is_created_on_use: false,
+            layers: None,
         },
     }
 }
@@ -271,6 +272,8 @@ pub(crate) fn copy(source: &DiskLocation, target: &DiskLocation) -> CopyTask {
         owner: None,
         replaced: None,
         backup: berth_model::storage::BackupOptions::default(),
+        options: CopyOptions::default(),
+        revision: Revision(7),
     }
 }
 

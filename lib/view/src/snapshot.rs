@@ -23,6 +23,8 @@ pub struct SnapshotSpecView {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub vm: String,
     pub backup: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub memory: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub schedule: String,
 }
@@ -97,6 +99,7 @@ impl From<v1::Snapshot> for SnapshotView {
             schedule,
             verified_at_ms,
             present_vm,
+            with_memory,
         } = wire;
         let verified_at = verified_at_ms.map(Timestamp::from_millis);
         let disks = disks.into_iter().map(Into::into).collect();
@@ -105,7 +108,7 @@ impl From<v1::Snapshot> for SnapshotView {
             api_version: API_VERSION,
             kind: "Snapshot",
             metadata: meta.into(),
-            spec: SnapshotSpecView { vm, backup, schedule },
+            spec: SnapshotSpecView { vm, backup, memory: with_memory, schedule },
             status: SnapshotStatusView { ready, consistency, consistency_reason, verified_at, disks, renamed_to },
         }
     }

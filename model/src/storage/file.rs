@@ -26,9 +26,41 @@ pub struct DiskFile {
     pub image: Option<Sha256Digest>,
     /// Whether the host creates it at its first use. Otherwise a job has written it, and a missing file is an error.
     pub is_created_on_use: bool,
+    /// None if it shares no layers with other files.
+    #[serde(default)]
+    pub layers: Option<InTree>,
+}
+
+/// Says that a file is a name in a tree of layers. Only its pool knows the layers (decision 45).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct InTree {
+    /// ID of the disk with which the tree began.
+    pub tree: Uid,
+    pub is_snapshot: bool,
+}
+
+impl InTree {
+    /// Of one disk. A read may have to ask each, and each takes memory for its tables.
+    pub const MAX_LAYERS: usize = 16;
+
+    pub const fn disk(tree: Uid) -> Self {
+        Self { tree, is_snapshot: false }
+    }
+
+    pub const fn snapshot(tree: Uid) -> Self {
+        Self { tree, is_snapshot: true }
+    }
 }
 
 impl DiskFile {
+    pub fn tree(&self) -> Option<Uid> {
+        self.layers.map(|layers| layers.tree)
+    }
+
+    pub fn is_sealed_layer(&self) -> bool {
+        self.layers.is_some_and(|layers| layers.is_snapshot)
+    }
+
     /// None unless it is in a backup pool.
     pub fn backup_id(&self) -> Option<BackupId> {
         self.series.map(|series| BackupId { series: series.0, backup: self.id })
@@ -64,6 +96,8 @@ pub enum CopyMethod {
     FullCopy,
     /// Only the blocks that changed since the previous backup were read.
     Incremental,
+    /// Nothing was copied: it shares layers with the original.
+    Layer,
 }
 
 impl CopyMethod {
@@ -75,6 +109,7 @@ impl CopyMethod {
             Self::Reflink => "reflink",
             Self::FullCopy => "full-copy",
             Self::Incremental => "incremental",
+            Self::Layer => "layer",
         }
     }
 }
@@ -106,6 +141,8 @@ pub struct VolumeStorage {
     /// Of a boot disk: the host to which its VM was moved, until the VM is placed.
     pub next_host: Option<HostUid>,
     pub role: VolumeRole,
+    /// The tree of layers that its file is in.
+    pub tree: Option<Uid>,
 }
 
 /// What the data of a volume in a local pool means for VMs. Below cluster version 4, all volumes are plain.
@@ -133,6 +170,11 @@ impl VolumeStorage {
 
     /// Whether its file is where a host looks without being told: in the built-in pool, named after the volume.
     pub const fn is_at_default_location(&self) -> bool {
+        self.has_default_file() && self.tree.is_none()
+    }
+
+    /// The same, with or without layers.
+    pub const fn has_default_file(&self) -> bool {
         self.pool.is_none() && self.file.is_none()
     }
 }

@@ -20,6 +20,7 @@ pub struct Job {
     /// The snapshot that it writes or reads, in the same project.
     pub snapshot: Option<Name>,
     pub copies: Vec<DiskCopy>,
+    pub options: CopyOptions,
     /// Whether an operator wants it to end. It may still succeed.
     pub is_cancelled: bool,
     /// The name of the operation for which it was cancelled; empty if an operator has done that, or nobody.
@@ -58,6 +59,24 @@ pub enum JobAction {
     Delete { file: DiskFile },
     /// Reads all data of a backup, and compares it with its checksums.
     Verify,
+    /// Does the work of the jobs that remove files from a tree of layers, and merges the layers that have lost their purpose.
+    Merge {
+        /// Not empty.
+        removed: Vec<DiskFile>,
+        /// IDs of the files of the remaining snapshots. The result has their new sizes in this order.
+        kept: Vec<Uid>,
+        /// The volume in the tree.
+        volume: Option<VolumeUid>,
+    },
+}
+
+/// For snapshots, and restores from them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct CopyOptions {
+    /// Whether the memory of the guest is saved, or given back.
+    pub with_memory: bool,
+    /// Whether a snapshot that shares its blocks goes without a checksum, for which all of them would be read.
+    pub is_quick: bool,
 }
 
 /// One disk that a job writes.
@@ -121,6 +140,15 @@ impl Job {
         self.end.is_none()
     }
 
+    pub const fn is_merge(&self) -> bool {
+        matches!(self.action, JobAction::Merge { .. })
+    }
+
+    /// The file of a job that only removes one.
+    pub const fn deleted_file(&self) -> Option<&DiskFile> {
+        if let JobAction::Delete { file } = &self.action { Some(file) } else { None }
+    }
+
     pub fn writes_backup(&self) -> bool {
         self.copies.iter().any(|copy| copy.target.series.is_some())
     }
@@ -137,12 +165,17 @@ impl Job {
     pub fn locked_volumes(&self) -> impl Iterator<Item = VolumeUid> + '_ {
         let copied = self.copies.iter().flat_map(|copy| [copy.source_volume, copy.target_volume]).flatten();
         let new_vm = if let JobAction::Fill { new_vm } = self.action { new_vm } else { None };
-        copied.chain(self.vm.into_iter().chain(new_vm).map(|vm| VolumeUid(vm.0)))
+        let merged = if let JobAction::Merge { volume, .. } = self.action { volume } else { None };
+        copied.chain(merged).chain(self.vm.into_iter().chain(new_vm).map(|vm| VolumeUid(vm.0)))
     }
 
     /// Files that it reads, writes or removes.
     pub fn files(&self) -> impl Iterator<Item = &DiskFile> {
-        let deleted = if let JobAction::Delete { file } = &self.action { Some(file) } else { None };
+        let deleted = match &self.action {
+            JobAction::Delete { file } => std::slice::from_ref(file),
+            JobAction::Merge { removed, .. } => removed,
+            _ => &[],
+        };
         self.copies.iter().flat_map(|copy| copy.source.iter().chain([&copy.target])).chain(deleted)
     }
 }

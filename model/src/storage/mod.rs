@@ -1,7 +1,7 @@
 //! Where disks are stored, and the work that copies them (decision 13).
 //!
-//! Every volume, snapshot and backup is a [`DiskFile`] in a [`Pool`], and depends on nothing but an image. A [`Job`] in
-//! the replicated state never changes a file: it writes new ones, and one command then switches to them. The leader
+//! Every volume, snapshot and backup is a [`DiskFile`] in a [`Pool`], and reads the same whatever becomes of the
+//! others. A [`Job`] in the replicated state writes new files, and one command then switches to them. The leader
 //! sends the [`Task`]s of a job to a host until it has a result.
 
 mod backup;
@@ -21,9 +21,9 @@ pub use backup::{
     EtcdAction, FoundBackup, PoolAccess, PoolBackups, StatePart,
 };
 pub use checksum::{Algorithm, Checksum, ChecksumError};
-pub use file::{CopyMethod, DiskFile, DiskLocation, Provenance, VmStorage, VolumeRole, VolumeStorage};
+pub use file::{CopyMethod, DiskFile, DiskLocation, InTree, Provenance, VmStorage, VolumeRole, VolumeStorage};
 pub use import::{ImageImport, ImageSource, ImportedImage, SecretRef};
-pub use job::{CopiedDisk, DiskCopy, Job, JobAction, JobResult, SnapshotConsistency};
+pub use job::{CopiedDisk, CopyOptions, DiskCopy, Job, JobAction, JobResult, SnapshotConsistency};
 pub use pool::{
     ImageInPool, LockRelease, Pool, PoolCapabilities, PoolKind, PoolOnHost, PoolRef, PoolSpec, StorageClass,
     StorageClassSpec,
@@ -33,5 +33,6 @@ pub use schedule::{BackupSchedule, Retention};
 pub use search::{DiskListing, DiskOwner, DiskSearch, FoundDisk};
 pub use snapshot::{Snapshot, SnapshotDisk, SnapshotVm};
 pub use task::{
-    BackupCheck, CopyMode, CopyTask, Peer, PoolImageWork, PoolProbe, Progress, ShareProof, Task, TaskStatus, Work,
+    BackupCheck, CopyMode, CopyTask, MergeTask, Peer, PoolImageWork, PoolProbe, Progress, ShareProof, Task, TaskStatus,
+    Work,
 };

@@ -195,6 +195,11 @@ impl Pool {
         }
     }
 
+    /// Whether its schedules take snapshots, each in the pool of its disk. They belong to the pool that always exists.
+    pub const fn schedules_snapshots(&self) -> bool {
+        matches!(self.spec.kind, PoolKind::Local)
+    }
+
     pub fn has_image(&self, digest: Sha256Digest) -> bool {
         self.images.get(&digest) == Some(&ImageInPool::Stored)
     }

@@ -99,6 +99,12 @@ impl BackupSchedule {
 }
 
 impl Retention {
+    /// 0 without rules.
+    pub fn most_kept(self) -> u64 {
+        let Self { last, daily, weekly, monthly } = self;
+        [last, daily, weekly, monthly].map(u64::from).iter().sum()
+    }
+
     /// For each of these times, which are sorted newest first: whether its backup stays. The first always does.
     pub fn keeps(self, times: &[Timestamp], time_zone: &TimeZone) -> Vec<bool> {
         let times: Vec<_> = times.iter().map(|time| time_zone.local_time(*time)).collect();

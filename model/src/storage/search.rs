@@ -50,4 +50,6 @@ pub struct FoundDisk {
     pub provenance: Option<Provenance>,
     /// None if only a marker names it, as for every disk that release 0.2 wrote.
     pub owner: Option<DiskOwner>,
+    /// The tree of layers that it is in.
+    pub tree: Option<Uid>,
 }

@@ -29,6 +29,8 @@ pub struct SnapshotVm {
     pub name: Name,
     /// The spec that the VM had, without its user data.
     pub spec: VmSpec,
+    /// Whether the memory of its guest is stored with the boot disk, and counts as a part of that.
+    pub has_memory: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use ipnet::IpNet;
 
-use super::{BackupAccess, BackupOptions, Checksum, DiskLocation, DiskOwner, ImageSource, JobResult, PoolRef};
+use super::{
+    BackupAccess, BackupOptions, Checksum, CopyOptions, DiskLocation, DiskOwner, ImageSource, JobResult, PoolRef,
+};
 use crate::image::Sha256Digest;
 use crate::session::UserData;
 use crate::{Bytes, Millis, Name, Revision, Uid, VmUid, VolumeUid};
@@ -32,12 +34,18 @@ pub enum Work {
         management_subnets: Vec<IpNet>,
     },
     /// Copies an image from another host.
-    FetchImage { digest: Sha256Digest, from: Peer },
+    FetchImage {
+        digest: Sha256Digest,
+        from: Peer,
+    },
     /// Removes those of these images that the host has imported or fetched itself, and that none of its disks uses.
     RemoveImages(Vec<Sha256Digest>),
     /// Stores the UEFI variables and the TPM state of a VM beside its boot disk, before it is moved to another host.
     /// Copies of the disk include them.
-    SaveFirmware { vm: VmUid, disk: DiskLocation },
+    SaveFirmware {
+        vm: VmUid,
+        disk: DiskLocation,
+    },
     Copy {
         /// The VM on this host that may be using the sources. The work begins when the VM's entry in the desired set
         /// names this task as its job, because from then on the VM is not started.
@@ -46,13 +54,33 @@ pub enum Work {
         copies: Vec<CopyTask>,
     },
     /// Removes a disk, also one that was written only in part. A missing disk is no error, but a missing pool is.
+    /// With a file that is known to be in a tree of layers, all snapshots in that tree are removed.
     Delete(DiskLocation),
+    Merge(MergeTask),
     /// Writes a disk with its image into one qcow2 file, which a controller can then read.
     Export(DiskLocation),
     /// Reads these disks of a backup, at most at this rate per second. Fails if one is damaged.
-    Verify { disks: Vec<DiskLocation>, bandwidth: Option<Bytes> },
+    Verify {
+        disks: Vec<DiskLocation>,
+        bandwidth: Option<Bytes>,
+    },
     /// Works on the copies of images in a shared pool.
-    PoolImages { pool: PoolRef, work: PoolImageWork },
+    PoolImages {
+        pool: PoolRef,
+        work: PoolImageWork,
+    },
+}
+
+/// See [`super::JobAction::Merge`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MergeTask {
+    /// As in [`Work::Copy`].
+    pub vm: Option<VmUid>,
+    /// All in one tree.
+    pub removed: Vec<DiskLocation>,
+    pub kept: Vec<Uid>,
+    /// As in [`CopyTask`].
+    pub revision: Revision,
 }
 
 /// Tasks may arrive late and on different hosts. Their revisions tell which of two knows the newer state.
@@ -102,9 +130,23 @@ pub struct CopyTask {
     /// For a restore: ID of the disk that the target replaces in its pool, if that one is created at its first use.
     pub replaced: Option<Uid>,
     pub backup: BackupOptions,
+    pub options: CopyOptions,
+    /// Of the job. A tree of layers refuses the task once a later job or a guest has used it.
+    pub revision: Revision,
 }
 
 impl CopyTask {
+    /// Whether the target is a further name in the tree of layers of the source, so that no data is copied.
+    pub fn shares_layers(&self) -> bool {
+        let tree = self.target.file.tree();
+        tree.is_some() && self.source.as_ref().is_some_and(|source| source.file.tree() == tree)
+    }
+
+    /// Whether the target begins a tree of its own, with copies of the snapshots in that of the source.
+    pub fn carries_snapshots(&self) -> bool {
+        self.target.file.layers.is_some() && !self.shares_layers()
+    }
+
     /// Whether a guest may have the target open: on this host, or in a shared pool on a host that had the task before.
     pub fn can_be_live(&self) -> bool {
         self.from.is_none() || self.target.file.host.is_none()

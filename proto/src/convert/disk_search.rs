@@ -3,6 +3,7 @@
 use berth_model::storage::{CopiedDisk, DiskListing, DiskOwner, DiskSearch, FoundDisk};
 use berth_model::{Bytes, Incarnation, Revision};
 
+use super::host_storage::{parse_optional, to_text};
 use super::{ConvertError, convert_each, convert_optional, each_to_wire, parse_each, parse_field};
 use crate::v1;
 
@@ -44,7 +45,7 @@ impl TryFrom<v1::HostDiskSearch> for DiskSearch {
 
 impl From<&FoundDisk> for v1::HostFoundDisk {
     fn from(disk: &FoundDisk) -> Self {
-        let FoundDisk { volume, pool, id, device, is_standalone, provenance, owner } = disk;
+        let FoundDisk { volume, pool, id, device, is_standalone, provenance, owner, tree } = disk;
         let copied = provenance.clone().map(|provenance| CopiedDisk { provenance, stored: Bytes(0) });
         Self {
             volume: volume.to_string(),
@@ -54,6 +55,7 @@ impl From<&FoundDisk> for v1::HostFoundDisk {
             is_standalone: *is_standalone,
             copied: copied.as_ref().map(Into::into),
             owner: owner.as_ref().map(Into::into),
+            tree: to_text(*tree),
         }
     }
 }
@@ -62,7 +64,7 @@ impl TryFrom<v1::HostFoundDisk> for FoundDisk {
     type Error = ConvertError;
 
     fn try_from(wire: v1::HostFoundDisk) -> Result<Self, ConvertError> {
-        let v1::HostFoundDisk { volume, pool, id, device, is_standalone, copied, owner } = wire;
+        let v1::HostFoundDisk { volume, pool, id, device, is_standalone, copied, owner, tree } = wire;
         let copied: Option<CopiedDisk> = convert_optional(copied, "copied")?;
         Ok(Self {
             volume: parse_field(&volume, "volume")?,
@@ -72,6 +74,7 @@ impl TryFrom<v1::HostFoundDisk> for FoundDisk {
             is_standalone,
             provenance: copied.map(|copied| copied.provenance),
             owner: convert_optional(owner, "owner")?,
+            tree: parse_optional(tree, "tree")?,
         })
     }
 }

@@ -7,12 +7,11 @@ use berth_model::host::StoragePool;
 use berth_model::image::ImageSpec;
 use berth_model::session::UserData;
 use berth_model::storage::{
-    BackupAccess, BackupCheck, BackupOptions, CopiedDisk, CopyMethod, CopyMode, CopyTask, DiskFile, DiskLocation,
-    ImageSource, ImportedImage, JobResult, LockRelease, Peer, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe,
-    PoolRef, Progress, Provenance, RbdPool, SecretRef, ShareProof, SnapshotConsistency, Task, TaskStatus, VmStorage,
-    Work,
+    BackupAccess, BackupCheck, BackupOptions, CopiedDisk, CopyMethod, CopyMode, CopyOptions, CopyTask, ImageSource,
+    ImportedImage, JobResult, LockRelease, MergeTask, Peer, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef,
+    Progress, Provenance, RbdPool, SecretRef, ShareProof, SnapshotConsistency, Task, TaskStatus, Work,
 };
-use berth_model::{Bytes, Millis};
+use berth_model::{Bytes, Millis, Revision};
 
 use super::{ConvertError, convert_each, convert_optional, convert_required, each_to_wire, parse_each, parse_field};
 use crate::v1;
@@ -105,63 +104,6 @@ impl TryFrom<v1::HostPoolRef> for PoolRef {
     }
 }
 
-impl From<&DiskLocation> for v1::HostDiskLocation {
-    fn from(location: &DiskLocation) -> Self {
-        let DiskLocation { pool, file } = location;
-        let DiskFile { pool: _, host, id, device, series, size, image, is_created_on_use } = file;
-        Self {
-            pool: Some(pool.into()),
-            host: to_text(*host),
-            id: id.to_string(),
-            device: device.clone(),
-            series: to_text(*series),
-            size_bytes: size.0,
-            image: to_text(*image),
-            is_created_on_use: *is_created_on_use,
-        }
-    }
-}
-
-impl TryFrom<v1::HostDiskLocation> for DiskLocation {
-    type Error = ConvertError;
-
-    fn try_from(wire: v1::HostDiskLocation) -> Result<Self, ConvertError> {
-        let v1::HostDiskLocation { pool, host, id, device, series, size_bytes, image, is_created_on_use } = wire;
-        let pool: PoolRef = convert_required(pool, "pool")?;
-        let file = DiskFile {
-            pool: pool.name.clone(),
-            host: parse_optional(host, "host")?,
-            id: parse_field(&id, "id")?,
-            device,
-            series: parse_optional(series, "series")?,
-            size: Bytes(size_bytes),
-            image: parse_optional(image, "image")?,
-            is_created_on_use,
-        };
-        Ok(Self { pool, file })
-    }
-}
-
-impl From<&VmStorage> for v1::HostVmStorage {
-    fn from(storage: &VmStorage) -> Self {
-        let VmStorage { locations, job } = storage;
-        let locations = locations.iter().map(|(volume, location)| (volume.to_string(), location.into())).collect();
-        Self { locations, job: to_text(*job) }
-    }
-}
-
-impl TryFrom<v1::HostVmStorage> for VmStorage {
-    type Error = ConvertError;
-
-    fn try_from(wire: v1::HostVmStorage) -> Result<Self, ConvertError> {
-        let v1::HostVmStorage { locations, job } = wire;
-        let locations = locations.into_iter().map(|(volume, location)| {
-            Ok((parse_field(&volume, "locations")?, convert_required(Some(location), "locations")?))
-        });
-        Ok(Self { locations: locations.collect::<Result<_, ConvertError>>()?, job: parse_optional(job, "job")? })
-    }
-}
-
 impl From<&Peer> for v1::HostPeer {
     fn from(peer: &Peer) -> Self {
         let Peer { name, address, ticket } = peer.clone();
@@ -180,7 +122,20 @@ impl TryFrom<v1::HostPeer> for Peer {
 
 impl From<&CopyTask> for v1::HostDiskCopy {
     fn from(copy: &CopyTask) -> Self {
-        let CopyTask { source, source_volume, from, target, parent, is_snapshot, owner, replaced, backup } = copy;
+        let CopyTask {
+            source,
+            source_volume,
+            from,
+            target,
+            parent,
+            is_snapshot,
+            owner,
+            replaced,
+            backup,
+            options,
+            revision,
+        } = copy;
+        let CopyOptions { with_memory, is_quick } = *options;
         let BackupOptions { is_full, other_parents, bandwidth } = backup;
         Self {
             source: source.as_ref().map(Into::into),
@@ -192,6 +147,9 @@ impl From<&CopyTask> for v1::HostDiskCopy {
             owner: owner.as_ref().map(Into::into),
             replaced: to_text(*replaced),
             is_full: *is_full,
+            with_memory,
+            is_quick,
+            revision: revision.0,
             other_parents: to_names(other_parents).items,
             bandwidth_bytes: bandwidth.map(|bytes| bytes.0),
         }
@@ -214,6 +172,9 @@ impl TryFrom<v1::HostDiskCopy> for CopyTask {
             is_full,
             other_parents,
             bandwidth_bytes,
+            with_memory,
+            is_quick,
+            revision,
         } = wire;
         Ok(Self {
             source: convert_optional(source, "source")?,
@@ -224,6 +185,8 @@ impl TryFrom<v1::HostDiskCopy> for CopyTask {
             is_snapshot,
             owner: convert_optional(owner, "owner")?,
             replaced: parse_optional(replaced, "replaced")?,
+            options: CopyOptions { with_memory, is_quick },
+            revision: Revision(revision),
             backup: BackupOptions {
                 is_full,
                 other_parents: parse_each(&other_parents, "other_parents")?,
@@ -290,6 +253,12 @@ impl From<&Task> for v1::HostTask {
                 copies: each_to_wire(copies),
             }),
             Work::Delete(disk) => WireWork::Delete(disk.into()),
+            Work::Merge(MergeTask { vm, removed, kept, revision }) => WireWork::Merge(v1::HostMerge {
+                vm: to_text(*vm),
+                removed: each_to_wire(removed),
+                kept: to_names(kept).items,
+                revision: revision.0,
+            }),
             Work::Export(disk) => WireWork::Export(disk.into()),
             Work::PoolImages { pool, work } => WireWork::PoolImages(super::pool_images::to_wire(pool, work)),
             Work::Verify { disks, bandwidth } => WireWork::Verify(v1::HostVerify {
@@ -335,6 +304,12 @@ impl TryFrom<v1::HostTask> for Task {
                 copies: convert_each(copies, "copy.copies")?,
             },
             WireWork::Delete(disk) => Work::Delete(convert_required(Some(disk), "delete")?),
+            WireWork::Merge(v1::HostMerge { vm, removed, kept, revision }) => Work::Merge(MergeTask {
+                vm: parse_optional(vm, "merge.vm")?,
+                removed: convert_each(removed, "merge.removed")?,
+                kept: parse_each(&kept, "merge.kept")?,
+                revision: Revision(revision),
+            }),
             WireWork::Export(disk) => Work::Export(convert_required(Some(disk), "export")?),
             WireWork::PoolImages(work) => super::pool_images::from_wire(work)?,
             WireWork::Verify(v1::HostVerify { disks, bandwidth_bytes }) => {
@@ -369,6 +344,7 @@ impl TryFrom<v1::HostCopiedDisk> for CopiedDisk {
             CopyMethod::Reflink,
             CopyMethod::FullCopy,
             CopyMethod::Incremental,
+            CopyMethod::Layer,
         ];
         let existing = methods.into_iter().find(|existing| existing.name() == method);
         let method = existing.ok_or_else(|| ConvertError::new("method", "is unknown"))?;

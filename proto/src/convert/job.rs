@@ -8,6 +8,7 @@ use crate::v1;
 /// Converts a job, without its progress. The caller gives the name of its host.
 pub fn job_to_wire(job: &Job, host: Option<&Name>) -> v1::Job {
     let Job {
+        options: _,
         meta,
         action,
         description,

@@ -13,6 +13,7 @@ mod credential;
 mod desired;
 mod device;
 mod directory;
+mod disk_location;
 mod disk_search;
 mod drain;
 mod enums;

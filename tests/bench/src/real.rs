@@ -134,6 +134,12 @@ impl RealCluster {
         &self.lab
     }
 
+    /// Runs `berth` with the words of this line, and returns its duration in seconds.
+    pub(crate) fn berth(&self, line: &str) -> Result<f64> {
+        let mut command = std::process::Command::new(std::env::current_exe()?.with_file_name("berth"));
+        crate::storage::timed(command.arg("--config").arg(self.lab.admin_config_path()).args(line.split(' ')))
+    }
+
     pub(crate) fn channel(&self) -> Channel {
         self.channel.clone()
     }

@@ -6,6 +6,7 @@
 mod boot;
 mod ceph;
 mod import;
+mod layers;
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -20,6 +21,7 @@ use crate::reaper;
 use crate::report::Report;
 
 #[derive(Debug, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub(crate) struct Args {
     /// Print each metric as a line of JSON on standard output
     #[arg(long)]
@@ -36,6 +38,9 @@ pub(crate) struct Args {
     /// Measure a pool in Ceph instead: clones and the I/O of a guest
     #[arg(long)]
     rbd: bool,
+    /// Measure only snapshots and their layers
+    #[arg(long, conflicts_with = "rbd")]
+    layers: bool,
     /// Program that measures I/O in the guest
     #[arg(long)]
     guest: PathBuf,
@@ -61,6 +66,10 @@ async fn measure(args: &Args, report: &mut Report) -> Result<()> {
     let cluster = RealCluster::up(&args.dir, HOST_MIB, &args.image).await?;
     if args.rbd {
         ceph::measure(&cluster, &args.guest, rounds, report).await?;
+        return cluster.down().await;
+    }
+    layers::measure(&cluster, if args.quick { 64 } else { 1024 }, rounds, report)?;
+    if args.layers {
         return cluster.down().await;
     }
     let raw = cluster.folder().join("image.raw");

@@ -210,7 +210,7 @@ const EXPECTED_JOB_AND_POLICY_COMMANDS: [&str; 16] = [
     "DeleteNetworkObject",
     "ObserveNetworkObject",
 ];
-const EXPECTED_STORAGE_EVENTS: [&str; 23] = [
+const EXPECTED_STORAGE_EVENTS: [&str; 27] = [
     "backup written",
     "backup restored",
     "snapshot written",
@@ -222,6 +222,10 @@ const EXPECTED_STORAGE_EVENTS: [&str; 23] = [
     "job failed",
     "live copy",
     "live move",
+    "layer sealed",
+    "layer merged",
+    "revert to layer",
+    "snapshots carried",
     "read from other host",
     "shared disk opened",
     "image stored in pool",

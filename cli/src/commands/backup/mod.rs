@@ -1,7 +1,7 @@
 //! `berth backup`.
 
 mod offline;
-mod schedule;
+pub(super) mod schedule;
 
 use berth_proto::v1;
 use berth_view::ListView;
@@ -13,6 +13,7 @@ use super::{Session, migration};
 use crate::args::Global;
 use crate::args::backup::{CreateBackup, NewObjects, RestoreBackup, Verb};
 use crate::args::common::{JobWaitArgs, ObjectArgs};
+use crate::args::snapshot::Parts;
 use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -28,7 +29,7 @@ pub(super) async fn run(global: Global, printer: &mut Printer, verb: Verb) -> Re
         Verb::Status { all_projects, overdue } => {
             status(Session::open(global, printer)?, all_projects, overdue).await?;
         }
-        Verb::Schedule(verb) => Box::pin(schedule::run(Session::open(global, printer)?, verb)).await?,
+        Verb::Schedule(verb) => Box::pin(schedule::run(Session::open(global, printer)?, verb, true)).await?,
         Verb::Inspect(store) => offline::inspect(global.output, printer, &store).await?,
         Verb::Extract(args) => offline::extract(global.output, printer, args).await?,
     }
@@ -49,7 +50,7 @@ async fn restore(
     if new == NewObjects::default() {
         // Controllers of release 0.2 know only this request.
         if volume.is_none() {
-            return snapshot::restore(&mut session, common).await;
+            return snapshot::restore(&mut session, common, Parts::default()).await;
         }
         snapshot::confirm_restore(&mut session, &common.object.name, common.yes).await?;
     }

@@ -1,12 +1,13 @@
-//! `berth backup schedule`. A schedule is a part of its pool, so each change is one of the pool.
+//! `berth backup schedule` and `berth snapshot schedule`. A schedule is a part of its pool, so each change is one of the pool.
 
 use berth_model::TimeZone;
-use berth_model::storage::PoolAccess;
+use berth_model::storage::{Pool, PoolAccess};
 use berth_proto::v1;
 use berth_view::spec::{ByteAmount, ScheduleSpec};
 use berth_view::{ListView, PoolView};
 
 use crate::args::backup::{ScheduleName, ScheduleSettings, ScheduleVerb};
+use crate::args::snapshot;
 use crate::client::RequestKind;
 use crate::commands::pool::service_client;
 use crate::commands::request::send;
@@ -15,10 +16,35 @@ use crate::failure::Failure;
 use crate::render;
 use crate::render::backup::schedules_of;
 
-pub(super) async fn run(mut session: Session<'_>, verb: ScheduleVerb) -> Result<(), Failure> {
+pub(in crate::commands) async fn run_for_snapshots(
+    mut session: Session<'_>,
+    verb: snapshot::ScheduleVerb,
+) -> Result<(), Failure> {
+    machine_details::require_if(&mut session, true, "a schedule of snapshots").await?;
+    let named = |name| ScheduleName { name, pool: None };
+    let settings = |snapshot::Schedule { name, rules }| ScheduleSettings {
+        schedule: named(name),
+        rules,
+        ..ScheduleSettings::default()
+    };
+    let verb = match verb {
+        snapshot::ScheduleVerb::Create(schedule) if schedule.rules.selector.is_none() && !schedule.rules.all_vms => {
+            return Err(Failure::usage("the schedule selects no VMs").hint("add --selector or --all-vms"));
+        }
+        snapshot::ScheduleVerb::Create(schedule) => ScheduleVerb::Create(settings(schedule)),
+        snapshot::ScheduleVerb::List => ScheduleVerb::List,
+        snapshot::ScheduleVerb::Update(schedule) => ScheduleVerb::Update(settings(schedule)),
+        snapshot::ScheduleVerb::Delete { name } => ScheduleVerb::Delete(named(name)),
+    };
+    Box::pin(run(session, verb, false)).await
+}
+
+pub(super) async fn run(mut session: Session<'_>, verb: ScheduleVerb, is_backup: bool) -> Result<(), Failure> {
     let request = v1::ListPoolsRequest { consistency: session.consistency() };
     let answer = send!(session, &RequestKind::Read, service_client, list_pools, request)?;
-    let pools: Vec<_> = answer.pools.into_iter().map(PoolView::from).collect();
+    let has_them = |pool: &PoolView| is_backup != (pool.metadata.name == Pool::local_name().as_str());
+    let pools: Vec<_> = answer.pools.into_iter().map(PoolView::from).filter(has_them).collect();
+    let list_command = format!("berth {} schedule list", render::snapshot::noun(is_backup));
     let (project, mut request) = (session.global.project.clone(), v1::UpdatePoolRequest::default());
     let (done, name, pool) = match &verb {
         ScheduleVerb::List => {
@@ -32,13 +58,13 @@ pub(super) async fn run(mut session: Session<'_>, verb: ScheduleVerb) -> Result<
             ("created", name, pool)
         }
         ScheduleVerb::Update(settings) => {
-            let (pool, spec) = find(&pools, &settings.schedule)?;
+            let (pool, spec) = find(&pools, &settings.schedule, &list_command)?;
             request.put_schedules.push(changed(spec.clone(), settings, project)?.into());
             ("updated", &spec.name, pool)
         }
         ScheduleVerb::Delete(schedule) => {
             request.remove_schedules.push(schedule.name.clone());
-            ("deleted", &schedule.name, find(&pools, schedule)?.0)
+            ("deleted", &schedule.name, find(&pools, schedule, &list_command)?.0)
         }
     };
     migration::require_support(&mut session).await?;
@@ -46,35 +72,36 @@ pub(super) async fn run(mut session: Session<'_>, verb: ScheduleVerb) -> Result<
         request.put_schedules.iter().any(|schedule| schedule.time_zone.parse::<TimeZone>() != Ok(TimeZone::UTC));
     machine_details::require_if(&mut session, has_zone, "--time-zone").await?;
     let (uid, revision) = (Some(pool.metadata.uid.clone()), Some(pool.metadata.revision));
-    let WriteOptions { write, request_kind } =
-        WriteOptions::new(None, uid, revision, "berth backup schedule list".into());
+    let WriteOptions { write, request_kind } = WriteOptions::new(None, uid, revision, list_command);
     let request = v1::UpdatePoolRequest { write: Some(write), name: pool.metadata.name.clone(), ..request };
     let answer = send!(session, &request_kind, service_client, update_pool, request)?;
     session.print_warnings(&answer.warnings);
-    session.print_text(&format!("{done} schedule {name} of pool {}\n", pool.metadata.name))
+    let owner = if is_backup { format!("pool {}", pool.metadata.name) } else { "snapshots".into() };
+    session.print_text(&format!("{done} schedule {name} of {owner}\n"))
 }
 
 fn changed(spec: ScheduleSpec, settings: &ScheduleSettings, project: String) -> Result<ScheduleSpec, Failure> {
     let had_vms = spec.selector.is_some();
-    let selector = settings.selector.clone().or_else(|| settings.all_vms.then(String::new)).or(spec.selector);
+    let selector =
+        settings.rules.selector.clone().or_else(|| settings.rules.all_vms.then(String::new)).or(spec.selector);
     let cluster_state = settings.cluster_state.unwrap_or(spec.cluster_state);
-    if selector.is_none() && (!cluster_state || settings.all_projects) {
+    if selector.is_none() && (!cluster_state || settings.rules.all_projects) {
         return Err(Failure::usage("the schedule selects no VMs")
             .hint("add --selector or --all-vms, or give only --cluster-state"));
     }
     let project = if had_vms { spec.project } else { Some(project) };
     Ok(ScheduleSpec {
         name: spec.name,
-        project: project.filter(|_| selector.is_some() && !settings.all_projects),
+        project: project.filter(|_| selector.is_some() && !settings.rules.all_projects),
         selector,
         cluster_state,
-        every: settings.every.unwrap_or(spec.every),
-        at: settings.at.unwrap_or(spec.at),
-        time_zone: settings.time_zone.as_ref().map(ToString::to_string).or(spec.time_zone),
-        keep_last: settings.keep_last.unwrap_or(spec.keep_last),
-        keep_daily: settings.keep_daily.unwrap_or(spec.keep_daily),
-        keep_weekly: settings.keep_weekly.unwrap_or(spec.keep_weekly),
-        keep_monthly: settings.keep_monthly.unwrap_or(spec.keep_monthly),
+        every: settings.rules.every.unwrap_or(spec.every),
+        at: settings.rules.at.unwrap_or(spec.at),
+        time_zone: settings.rules.time_zone.as_ref().map(ToString::to_string).or(spec.time_zone),
+        keep_last: settings.rules.keep_last.unwrap_or(spec.keep_last),
+        keep_daily: settings.rules.keep_daily.unwrap_or(spec.keep_daily),
+        keep_weekly: settings.rules.keep_weekly.unwrap_or(spec.keep_weekly),
+        keep_monthly: settings.rules.keep_monthly.unwrap_or(spec.keep_monthly),
         verify_every: settings.verify_every.or(spec.verify_every).filter(|_| !settings.no_verify),
         max_running: settings.max_running.unwrap_or(spec.max_running),
         bandwidth: settings.bandwidth.map(ByteAmount).or(spec.bandwidth),
@@ -91,7 +118,8 @@ fn schedule_in<'a>(pool: &'a PoolView, name: &str) -> Option<&'a ScheduleSpec> {
 
 fn pool_for_new<'a>(pools: &'a [PoolView], schedule: &ScheduleName) -> Result<&'a PoolView, Failure> {
     let takes_backups = |pool: &PoolView| {
-        pool.spec.is_for_backups() && pool.spec.access.as_deref() != Some(PoolAccess::ReadOnly.name())
+        let has_schedules = pool.spec.is_for_backups() || pool.metadata.name == Pool::local_name().as_str();
+        has_schedules && pool.spec.access.as_deref() != Some(PoolAccess::ReadOnly.name())
     };
     let name = &schedule.name;
     match pools.iter().filter(|pool| takes_backups(pool) && is_meant(pool, schedule)).collect::<Vec<_>>()[..] {
@@ -109,12 +137,16 @@ fn pool_for_new<'a>(pools: &'a [PoolView], schedule: &ScheduleName) -> Result<&'
     }
 }
 
-fn find<'a>(pools: &'a [PoolView], schedule: &ScheduleName) -> Result<(&'a PoolView, &'a ScheduleSpec), Failure> {
+fn find<'a>(
+    pools: &'a [PoolView],
+    schedule: &ScheduleName,
+    list_command: &str,
+) -> Result<(&'a PoolView, &'a ScheduleSpec), Failure> {
     let (name, meant) = (&schedule.name, pools.iter().filter(|pool| is_meant(pool, schedule)));
     match meant.filter_map(|pool| Some((pool, schedule_in(pool, name)?))).collect::<Vec<_>>()[..] {
         [] => Err(Failure::failed(format!("there is no schedule {name:?}"))
             .code("BE-2002")
-            .hint("'berth backup schedule list' shows the existing ones")),
+            .hint(format!("'{list_command}' shows the existing ones"))),
         [found] => Ok(found),
         _ => Err(Failure::usage(format!("several pools have a schedule {name:?}")).hint("name one with --pool")),
     }

@@ -10,10 +10,10 @@ use berth_view::{ListView, SnapshotView};
 use super::confirm::{can_ask, confirm};
 use super::request::{command_in, object_write, plain_write, send};
 use super::vm::clone::{self, Source};
-use super::{Session, job, require_field};
+use super::{Session, job, machine_details, require_field};
 use crate::args::Output;
 use crate::args::common::{JobWaitArgs, ListArgs};
-use crate::args::snapshot::{Create, Restore, SharedVerb, Verb};
+use crate::args::snapshot::{Create, Parts, Restore, SharedVerb, Verb};
 use crate::client::{Channel, MAX_RESPONSE_BYTES, RequestKind};
 use crate::commands::labels::retain_selected;
 use crate::duration::to_millis;
@@ -28,6 +28,7 @@ const PAGE_SIZE: u32 = 500;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Snapshot,
+    WithMemory,
     Backup,
     FullBackup,
 }
@@ -38,8 +39,12 @@ pub(super) fn service_client(channel: Channel) -> SnapshotServiceClient<Channel>
 
 pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStatus, Failure> {
     match verb {
-        Verb::Create(args) => create(&mut session, args, Kind::Snapshot).await?,
-        Verb::Restore(args) => restore(&mut session, args).await?,
+        Verb::Create { common, with_memory } => {
+            machine_details::require_if(&mut session, with_memory, "--with-memory").await?;
+            create(&mut session, common, if with_memory { Kind::WithMemory } else { Kind::Snapshot }).await?;
+        }
+        Verb::Restore { common, parts } => restore(&mut session, common, parts).await?,
+        Verb::Schedule(verb) => Box::pin(super::backup::schedule::run_for_snapshots(session, verb)).await?,
         Verb::Shared(verb) => return Box::pin(run_shared(session, verb, false)).await,
     }
     Ok(ExitStatus::Ok)
@@ -83,11 +88,14 @@ async fn get(session: &mut Session<'_>, name: &str) -> Result<SnapshotView, Fail
 pub(super) async fn restore(
     session: &mut Session<'_>,
     Restore { object, yes, waiting }: Restore,
+    Parts { volumes, without_memory }: Parts,
 ) -> Result<(), Failure> {
+    // An earlier controller would restore all disks.
+    machine_details::require_if(session, !volumes.is_empty(), "--volume").await?;
     confirm_restore(session, &object.name, yes).await?;
     let project = session.global.project.clone();
     let (write, kind) = object_write(&object, command_in(&project, "job list"));
-    let request = v1::RestoreSnapshotRequest { write, project, name: object.name };
+    let request = v1::RestoreSnapshotRequest { write, project, name: object.name, volumes, without_memory };
     let answer = send!(session, &kind, service_client, restore_snapshot, request)?;
     finish_job(session, answer, waiting).await
 }
@@ -116,7 +124,8 @@ pub(super) async fn finish_job(
 }
 
 pub(super) async fn create(session: &mut Session<'_>, args: Create, kind: Kind) -> Result<(), Failure> {
-    let (is_backup, full) = (kind != Kind::Snapshot, kind == Kind::FullBackup);
+    let (full, with_memory) = (kind == Kind::FullBackup, kind == Kind::WithMemory);
+    let is_backup = full || kind == Kind::Backup;
     let Create { name, vm, volume, pool, freeze, labels, request_id, waiting } = args;
     let project = session.global.project.clone();
     let (write, kind) =
@@ -130,6 +139,7 @@ pub(super) async fn create(session: &mut Session<'_>, args: Create, kind: Kind) 
         volume: volume.unwrap_or_default(),
         pool: pool.unwrap_or_default(),
         backup: is_backup,
+        with_memory,
         full,
         freeze_ms: freeze.map(to_millis),
     };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_model::placement::Selector;
-use berth_model::storage::{BackupSchedule, Pool, PoolAccess, Retention};
+use berth_model::storage::{BackupSchedule, InTree, Pool, PoolAccess, Retention};
 use berth_model::{Bytes, Millis, Name, Uid};
 use berth_state::storage::{BackupCommand, NewObject, StorageCommand};
 use berth_state::{Body, Cluster, Precondition, Rejection};
@@ -110,12 +110,29 @@ pub(crate) fn set_schedules(view: &Cluster, pool: &str, changes: &ScheduleChange
     for request in &changes.put {
         let name = parse_name("schedule name", &request.name)?;
         let replaced = view.pool(&pool).and_then(|pool| pool.backups.schedules.get(&name));
-        if put.insert(name, parse_schedule(view, request, replaced)?).is_some() {
+        let schedule = parse_schedule(view, request, replaced)?;
+        if view.pool(&pool).is_some_and(Pool::schedules_snapshots) {
+            check_snapshot_schedule(&name, &schedule)?;
+        }
+        if put.insert(name, schedule).is_some() {
             return Err(Error::invalid("BE-1060", format!("two schedules have the name {:?}", request.name)));
         }
     }
     let remove = changes.remove.iter().map(|name| parse_name("schedule name", name)).collect::<Result<_, _>>()?;
     Ok(Some(BackupCommand::SetSchedules { pool, put, remove }.into()))
+}
+
+fn check_snapshot_schedule(name: &Name, schedule: &BackupSchedule) -> Result<(), Error> {
+    /// One layer is the top, and a new snapshot is taken before the oldest is deleted.
+    const MAX_KEPT: u64 = InTree::MAX_LAYERS as u64 - 2;
+    let invalid = |problem: &str| Err(Error::invalid("BE-1060", format!("schedule {:?}: {problem}", name.as_str())));
+    if schedule.saves_state || schedule.verify_every.is_some() || schedule.bandwidth.is_some() {
+        return invalid("the state of the cluster, verification and a bandwidth apply only to backups");
+    }
+    if !(1..=MAX_KEPT).contains(&schedule.retention.most_kept()) {
+        return invalid(&format!("its rules together must keep 1 to {MAX_KEPT} snapshots of a VM"));
+    }
+    Ok(())
 }
 
 fn parse_schedule(

@@ -101,7 +101,7 @@ pub(crate) use restore::{Restore, find_backup};
 pub use secret::{CreateSecret, create_secret, delete_secret, update_secret};
 pub(crate) use secret::{decrypt_secret, is_secret_unchanged, use_secret};
 pub(crate) use seed_data::seed_warnings;
-pub use snapshot::{CreateSnapshot, create_snapshot};
+pub use snapshot::{CreateSnapshot, create_snapshot, restore_snapshot};
 pub(crate) use vm::preview_spec;
 pub use vm::{UpdateVm, check_vm, create_vm, delete_vm, rename_vm, update_vm};
 pub(crate) use vm_copy::choose_host;

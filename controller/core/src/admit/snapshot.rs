@@ -1,10 +1,10 @@
 //! Admission of snapshots and backups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::storage::{BackupFacts, Job};
 use berth_model::{Millis, Name, Uid};
-use berth_state::storage::{BackupCommand, NewObject, SnapshotSource, StorageCommand};
+use berth_state::storage::{BackupCommand, NewObject, RestoredParts, SnapshotSource, StorageCommand};
 use berth_state::{Body, Cluster};
 
 use super::fields::{check_labels, parse_name, parse_project, truncated};
@@ -24,11 +24,12 @@ pub struct CreateSnapshot {
     pub pool: String,
     pub is_backup: bool,
     pub is_full: bool,
+    pub with_memory: bool,
     pub freeze: Option<Millis>,
 }
 
 pub fn create_snapshot(view: &Cluster, request: &CreateSnapshot, random: u128) -> Result<Body, Error> {
-    let CreateSnapshot { project, name, labels, vm, volume, pool, is_backup, is_full, freeze } = request;
+    let CreateSnapshot { project, name, labels, vm, volume, pool, is_backup, is_full, with_memory, freeze } = request;
     check_labels("labels", labels, 63)?;
     let snapshot = NewObject::new(Uid::from_bits(random), parse_project(project)?, parse_name("snapshot name", name)?);
     let source = match (vm.is_empty(), volume.is_empty()) {
@@ -36,6 +37,9 @@ pub fn create_snapshot(view: &Cluster, request: &CreateSnapshot, random: u128) -
         (true, false) => SnapshotSource::Volume(find_volume(view, &Target::named(project, volume))?.uid()),
         _ => return Err(Error::invalid("BE-1012", "name either a VM or a volume")),
     };
+    if *with_memory && (*is_backup || vm.is_empty() || freeze.is_some_and(|freeze| freeze.0 > 0)) {
+        return Err(Error::invalid("BE-1007", "only a snapshot of a whole VM has memory, and its guest is not frozen"));
+    }
     let freeze = freeze.unwrap_or(Job::DEFAULT_FREEZE);
     if freeze > Job::MAX_FREEZE {
         return Err(Error::invalid("BE-1007", format!("freeze_ms: {} is more than {}", freeze.0, Job::MAX_FREEZE.0)));
@@ -48,7 +52,28 @@ pub fn create_snapshot(view: &Cluster, request: &CreateSnapshot, random: u128) -
         let facts = BackupFacts { is_full: true, ..BackupFacts::default() };
         return Ok(BackupCommand::Create { backup: snapshot, source, pool, freeze, facts }.into());
     }
-    Ok(StorageCommand::CreateSnapshot { snapshot, source, pool, freeze }.into())
+    Ok(StorageCommand::CreateSnapshot { snapshot, source, pool, freeze, with_memory: *with_memory }.into())
+}
+
+/// No `volumes` mean all. Only then can it take the memory, if the snapshot has that.
+pub fn restore_snapshot(
+    view: &Cluster,
+    target: &Target,
+    volumes: &[String],
+    takes_memory: bool,
+    job: Uid,
+) -> Result<Body, Error> {
+    let snapshot = super::find_snapshot(view, target)?;
+    let parts = if !volumes.is_empty() {
+        let found = volumes.iter().map(|name| Ok(super::find_snapshot_disk(snapshot, name)?.volume));
+        RestoredParts::Only(found.collect::<Result<BTreeSet<_>, Error>>()?.into_iter().collect())
+    } else if takes_memory && snapshot.vm.as_ref().is_some_and(|vm| vm.has_memory) {
+        RestoredParts::DisksAndMemory
+    } else {
+        RestoredParts::Disks
+    };
+    let (project, name) = (snapshot.meta.project.clone(), snapshot.meta.name.clone());
+    Ok(StorageCommand::RestoreSnapshot { job, project, name, expect: target.precondition(), parts }.into())
 }
 
 fn choose_pool(view: &Cluster, text: &str, is_backup: bool) -> Result<Option<Name>, Error> {

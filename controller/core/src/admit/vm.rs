@@ -373,7 +373,7 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
     reserve::check(view, &vm.meta.name, Some(current), &spec)?;
     match &vm.assignment {
         None => spec::check_fits_some_host(view, &spec)?,
-        Some(current) if !applies_in_place(view, &vm.spec, &spec) => {
+        Some(current) if !applies_in_place(view, vm, &spec) => {
             return resize::resize_stopped(view, vm, current, spec.clone(), expect)
                 .map_err(|error| resize::name_earlier_code(error, &vm.spec, &spec));
         }
@@ -385,7 +385,9 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
 
 /// Whether a VM takes a new spec without a restart: other rules, run and migration settings, other CDs and prefixes, and
 /// more CPUs and memory up to its maximum, unless it is pinned.
-fn applies_in_place(view: &Cluster, from: &VmSpec, to: &VmSpec) -> bool {
+fn applies_in_place(view: &Cluster, vm: &Vm, to: &VmSpec) -> bool {
+    let from = &vm.spec;
+    let disk_size = if view.can_grow_boot_disk(vm) { to.disk_size.max(from.disk_size) } else { from.disk_size };
     let may_change_cds = view.has_hardware_options() && from.guest.can_change_live_to(&to.guest);
     let mut nics = from.nics.clone();
     for (nic, new) in nics.iter_mut().zip(&to.nics) {
@@ -393,7 +395,7 @@ fn applies_in_place(view: &Cluster, from: &VmSpec, to: &VmSpec) -> bool {
         nic.options.clone_from(&new.options);
     }
     let guest = if may_change_cds { to.guest.clone() } else { from.guest.clone() };
-    let from = &VmSpec { guest, nics, ..from.clone() };
+    let from = &VmSpec { guest, nics, disk_size, ..from.clone() };
     let (cpus, memory) = (to.cpus, to.memory);
     let grows = (from.cpus..=from.max_cpus()).contains(&cpus)
         && (from.memory..=from.max_memory()).contains(&memory)

@@ -139,5 +139,15 @@ pub(super) fn bare_backup(pool: &Name, found: &FoundBackup) -> Option<Snapshot> 
 
 fn file(pool: &Name, id: BackupId, size: Bytes) -> DiskFile {
     let (pool, series) = (pool.clone(), Some(VolumeUid(id.series)));
-    DiskFile { pool, host: None, id: id.backup, device: None, series, size, image: None, is_created_on_use: false }
+    DiskFile {
+        pool,
+        host: None,
+        id: id.backup,
+        device: None,
+        series,
+        size,
+        image: None,
+        is_created_on_use: false,
+        layers: None,
+    }
 }

@@ -14,6 +14,7 @@ pub(crate) use description::{Original, describe, written_by};
 pub(crate) use scan::{Next, Scan};
 pub(crate) use schedule::Scheduler;
 pub use status::{VmBackups, next_backup_at, schedules};
+pub(crate) use status::{all_schedules, is_overdue};
 pub use warnings::{
     backup_warning, etcd_backup_warning, guest_cluster_warning, pool_warning, unreported_hosts_warning,
     version_warning, vm_warning, withheld_pool_warnings,

@@ -14,7 +14,7 @@ use berth_state::time::MAX_ERROR;
 use berth_state::{Body, Cluster};
 
 use super::hosts_of;
-use super::status::{due_time, is_made_by, made_by, schedules};
+use super::status::{all_schedules, due_time, is_made_by, made_by};
 
 /// Each attempt freezes the guest and may read all its disks.
 const RETRY_DELAY: Millis = Millis::seconds(900);
@@ -37,7 +37,7 @@ struct Round<'a> {
     now: Timestamp,
     fresh_uid: &'a dyn Fn() -> Uid,
     attempts: &'a mut BTreeMap<(Uid, Name, Uid), Timestamp>,
-    /// The VMs whose backup has just given way.
+    /// The VMs whose backup has just given way, or that get one in this round.
     yielded: BTreeSet<VmUid>,
     /// A backup slows down the other guests of its host, so each host gets one at a time.
     busy_hosts: BTreeSet<HostUid>,
@@ -79,7 +79,7 @@ impl Scheduler {
             in_use: view.running_jobs().filter_map(|job| Some(view.snapshot_of_job(job)?.meta.uid)).collect(),
             commands: Vec::new(),
         };
-        for (pool, name, schedule) in schedules(view) {
+        for (pool, name, schedule) in all_schedules(view) {
             if pool.backups.is_being_read || pool.is_withheld() || hosts_of(view, pool).next().is_none() {
                 continue;
             }
@@ -110,13 +110,14 @@ impl Round<'_> {
         let mut waiting: Vec<_> = selection.vms.iter().filter(|(_, backups)| !is_served(backups)).collect();
         // If an interval is too short for all VMs, none is left out each time.
         waiting.sort_by_cached_key(|(_, backups)| backups.first().map(|backup| backup.meta.created_at));
-        let mut free = self.free_slots(selection, Job::writes_backup);
+        let mut free = self.free_slots(selection, |job| matches!(job.action, JobAction::Snapshot { .. }));
+        let is_quick = selection.pool.schedules_snapshots();
         for (vm, _) in waiting {
             let Some(host) = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host)) else {
                 continue;
             };
             let can_start = free > 0
-                && !self.busy_hosts.contains(&host.uid())
+                && (is_quick || !self.busy_hosts.contains(&host.uid()))
                 && view.runs_tasks(host)
                 && view.pool_space(selection.pool, host).is_ok()
                 && vm.observed.is_some()
@@ -136,7 +137,8 @@ impl Round<'_> {
                 }
                 .into(),
             );
-            self.busy_hosts.insert(host.uid());
+            self.busy_hosts.extend((!is_quick).then_some(host.uid()));
+            self.yielded.insert(vm.uid());
             free -= 1;
         }
     }
@@ -161,8 +163,7 @@ impl Round<'_> {
     }
 
     fn expire(&mut self, selection: &Selection<'_>) {
-        let is_removal =
-            |job: &Job| matches!(&job.action, JobAction::Delete { file } if file.pool == selection.pool.meta.name);
+        let is_removal = |job: &Job| matches!(&job.action, JobAction::Delete { file } if file.pool == selection.pool.meta.name && file.layers.is_none());
         let mut free = MAX_REMOVALS.saturating_sub(self.view.running_jobs().filter(|job| is_removal(job)).count());
         for (vm, backups) in &selection.vms {
             let Some(successor) = backups.iter().find(|backup| backup.is_good()) else { continue };

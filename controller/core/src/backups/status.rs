@@ -25,10 +25,8 @@ impl<'a> VmBackups<'a> {
     pub fn of(view: &'a Cluster, vm: &Vm, now: Timestamp) -> Self {
         let good = || view.backups_of_vm(vm.uid()).filter(|backup| backup.is_good());
         let selecting = schedules(view).filter(|(_, _, schedule)| schedule.selects(&vm.meta));
-        let selecting = selecting.map(|(pool, name, schedule)| {
-            let good = made_by(view, vm, pool, name).filter(|backup| backup.is_good());
-            (&pool.meta.name, name, !good.filter_map(due_time).any(|due| schedule.is_recent(due, now)))
-        });
+        let selecting = selecting
+            .map(|(pool, name, schedule)| (&pool.meta.name, name, is_overdue(view, vm, (pool, name, schedule), now)));
         let schedules: Vec<_> = selecting.collect();
         Self {
             waits_for: if schedules.is_empty() { None } else { obstacle(view, vm) },
@@ -64,15 +62,32 @@ pub(super) fn made_by<'a>(
     pool: &Pool,
     schedule: &Name,
 ) -> impl Iterator<Item = &'a Snapshot> {
-    view.backups_of_vm(vm.uid()).filter(move |backup| is_made_by(backup, pool, schedule))
+    view.backups_and_scheduled_snapshots(vm.uid()).filter(move |backup| is_made_by(backup, pool, schedule))
 }
 
+/// Whether a schedule lacks a recent good backup or snapshot of a VM.
+pub(crate) fn is_overdue(
+    view: &Cluster,
+    vm: &Vm,
+    (pool, name, schedule): (&Pool, &Name, &BackupSchedule),
+    now: Timestamp,
+) -> bool {
+    let good = made_by(view, vm, pool, name).filter(|backup| backup.is_good());
+    !good.filter_map(due_time).any(|due| schedule.is_recent(due, now))
+}
+
+/// Those of backups.
 pub fn schedules(view: &Cluster) -> impl Iterator<Item = (&Pool, &Name, &BackupSchedule)> {
+    all_schedules(view).filter(|(pool, ..)| !pool.schedules_snapshots())
+}
+
+/// With those of snapshots.
+pub(crate) fn all_schedules(view: &Cluster) -> impl Iterator<Item = (&Pool, &Name, &BackupSchedule)> {
     view.pools().flat_map(|pool| pool.backups.schedules.iter().map(move |(name, schedule)| (pool, name, schedule)))
 }
 
 pub(super) fn is_made_by(backup: &Snapshot, pool: &Pool, schedule: &Name) -> bool {
-    backup.backup_pool() == Some(&pool.meta.name)
+    backup.backup_pool().map_or_else(|| pool.schedules_snapshots(), |name| *name == pool.meta.name)
         && backup.facts.schedule.as_ref().is_some_and(|(name, _)| name == schedule)
 }
 

@@ -494,3 +494,31 @@ fn pool_is_detached_although_a_removal_waits() {
     world.apply_ok(BackupCommand::DetachPool { pool: name("vault"), expect: ANY }.into());
     assert!(world.cluster.running_jobs().next().is_none());
 }
+
+#[test]
+fn schedule_of_snapshots_keeps_its_layers_few() {
+    let (mut world, vm) = World::with_vm_on_current_hosts();
+    let keeping = |last| {
+        let retention = berth_model::storage::Retention { last, ..Default::default() };
+        let request = ScheduleRequest {
+            name: "daily".into(),
+            selector: Some(String::new()),
+            retention,
+            ..ScheduleRequest::default()
+        };
+        set_schedules(&world.cluster, "local", &ScheduleChanges { put: vec![request], remove: Vec::new() })
+    };
+    assert!(keeping(0).is_err() && keeping(15).is_err());
+    world.apply_ok(keeping(2).unwrap().unwrap());
+    let mut scheduler = Scheduler::default();
+    for _ in 0..8 {
+        world.pass_time(Millis(BackupSchedule::DAY.0 / 2));
+        for command in scheduler.plan(&world.cluster, world.now, &fresh_uid) {
+            world.apply_ok(command);
+        }
+        world.finish_jobs(true);
+    }
+    assert!((2..=3).contains(&world.cluster.snapshots_in_tree(vm.0).count()));
+    let status = VmBackups::of(&world.cluster, &world.cluster.vms[&vm], world.now);
+    assert!(status.good == 0 && status.schedules.is_empty(), "a snapshot is no backup");
+}

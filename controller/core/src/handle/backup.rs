@@ -34,7 +34,7 @@ impl Control {
         }
         let restore = Restore::new(view, target, options);
         if *options == RestoreOptions::default() && (restore.is_err() || !view.has_storage_recovery()) {
-            return Ok((self.restore_snapshot(caller, target).await?, Vec::new()));
+            return Ok((self.restore_snapshot(caller, target, &[], true).await?, Vec::new()));
         }
         // Decided once, so that a request to create a VM never replaces the disks of one that has appeared since.
         let restore = restore?;

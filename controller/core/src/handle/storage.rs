@@ -177,11 +177,16 @@ impl Control {
         .await
     }
 
-    pub async fn restore_snapshot(&self, caller: &Caller, target: &Target) -> Result<Answer, Error> {
+    pub async fn restore_snapshot(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        volumes: &[String],
+        takes_memory: bool,
+    ) -> Result<Answer, Error> {
         let job = Uid::from_bits(self.environment.random());
         self.propose_job(caller, InProject(Right::VolumeUpdate, &target.project), |view| {
-            let Meta { project, name, .. } = admit::find_snapshot(view, target)?.meta.clone();
-            Ok(StorageCommand::RestoreSnapshot { job, project, name, expect: target.precondition() }.into())
+            admit::restore_snapshot(view, target, volumes, takes_memory, job)
         })
         .await
     }

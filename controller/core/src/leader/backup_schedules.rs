@@ -5,7 +5,7 @@ use berth_state::{Body, Cluster};
 
 use super::duty::{Duty, Step};
 use super::request::Proposed;
-use crate::backups::{Scheduler, schedules};
+use crate::backups::{Scheduler, all_schedules};
 use crate::reconcile;
 
 /// How late a backup may start in a cluster in which nothing changes.
@@ -32,7 +32,7 @@ impl Duty for BackupSchedules {
     const RESTS_IN_SHUTDOWN: bool = true;
 
     fn look(&mut self, step: &mut Step<'_, Event>) {
-        if schedules(step.view).next().is_none() {
+        if all_schedules(step.view).next().is_none() {
             return;
         }
         if !std::mem::replace(&mut self.has_timer, true) {

@@ -1,16 +1,14 @@
 //! Problems of pools, Ceph, backups and jobs.
 
-use std::collections::BTreeMap;
-
 use berth_model::ceph::HealthLevel;
 use berth_model::host::Liveness;
 use berth_model::problem::Problem;
 use berth_model::storage::JobResult;
-use berth_model::{Millis, Name, Timestamp};
+use berth_model::{Millis, Timestamp};
 use berth_state::Cluster;
 
 use super::{Kind, path};
-use crate::backups::{VmBackups, schedules};
+use crate::backups::{all_schedules, is_overdue};
 use crate::metrics::health_level;
 use crate::{browse, ceph};
 
@@ -59,20 +57,16 @@ fn of_ceph(view: &Cluster, found: &mut Vec<Problem>) {
 }
 
 fn of_schedules(view: &Cluster, now: Timestamp, found: &mut Vec<Problem>) {
-    if schedules(view).next().is_none() {
-        return;
-    }
-    let mut overdue: BTreeMap<(&Name, &Name), usize> = BTreeMap::new();
     // A new VM needs time for its first backup.
-    let grace = schedules(view).map(|(_, _, schedule)| Millis(schedule.every.0 / 24)).min().unwrap_or_default();
-    let settled = view.vms.values().filter(|vm| !vm.meta.is_deleting() && now.distance(vm.meta.created_at) > grace);
-    for (pool, name, is_overdue) in settled.flat_map(|vm| VmBackups::of(view, vm, now).schedules) {
-        *overdue.entry((pool, name)).or_default() += usize::from(is_overdue);
-    }
-    for (pool, name, schedule) in schedules(view) {
+    let grace = all_schedules(view).map(|(_, _, schedule)| Millis(schedule.every.0 / 24)).min().unwrap_or_default();
+    for (pool, name, schedule) in all_schedules(view) {
+        let settled = view.vms.values().filter(|vm| !vm.meta.is_deleting() && now.distance(vm.meta.created_at) > grace);
+        let overdue =
+            settled.filter(|vm| schedule.selects(&vm.meta) && is_overdue(view, vm, (pool, name, schedule), now));
+        let noun = if pool.schedules_snapshots() { "snapshot" } else { "backup" };
         let has_state = pool.backups.state_saved_at.get(name).is_some_and(|at| schedule.is_recent(*at, now));
-        let cause = match overdue.get(&(&pool.meta.name, name)) {
-            Some(count @ 1..) => format!("VMs of schedule {name} without a recent backup: {count}"),
+        let cause = match overdue.count() {
+            count @ 1.. => format!("VMs of schedule {name} without a recent {noun}: {count}"),
             _ if schedule.saves_state && !has_state => {
                 format!("schedule {name} has not saved the state of the cluster lately")
             }

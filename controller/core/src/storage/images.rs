@@ -65,7 +65,7 @@ impl MissingImages {
             missing.extend(&images);
             !images.is_empty()
         });
-        for job in view.running_jobs().filter(|job| !job.copies.is_empty()) {
+        for job in view.running_jobs().filter(|job| !job.copies.is_empty() || job.is_merge()) {
             missing.extend(job.files().filter_map(|file| job.host.zip(file.image)).filter(lacks));
         }
         missing.extend(view.images_of_migrations().filter(lacks));

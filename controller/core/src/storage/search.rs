@@ -85,12 +85,13 @@ struct Candidate<'a> {
 
 impl Candidate<'_> {
     fn to_present_disk(self, volume: &Volume) -> PresentDisk {
-        let FoundDisk { volume: uid, pool, id, device, is_standalone, mut provenance, owner: _ } = self.disk.clone();
+        let FoundDisk { volume: uid, pool, id, device, is_standalone, mut provenance, owner: _, tree } =
+            self.disk.clone();
         if let Some(provenance) = &mut provenance {
             limit_text(&mut provenance.reason);
         }
         let expect = Precondition { revision: Some(volume.meta.revision) };
-        PresentDisk { volume: uid, expect, pool, host: self.host, id, device, is_standalone, provenance }
+        PresentDisk { volume: uid, expect, pool, host: self.host, id, device, is_standalone, provenance, tree }
     }
 }
 

@@ -5,12 +5,13 @@ use std::net::SocketAddr;
 
 use berth_model::host::{Host, Liveness};
 use berth_model::storage::{
-    BackupOptions, CopyMode, CopyTask, DiskCopy, DiskFile, DiskLocation, DiskOwner, Job, JobAction, JobResult, Peer,
-    Snapshot, SnapshotConsistency, Work,
+    BackupOptions, CopyMode, CopyTask, DiskCopy, DiskFile, DiskLocation, DiskOwner, Job, JobAction, JobResult,
+    MergeTask, Peer, Snapshot, SnapshotConsistency, Work,
 };
 use berth_model::vm::GuestSupport;
 use berth_model::{Bytes, Millis, Name, Uid};
 use berth_state::Cluster;
+use berth_state::restore::may_be_complete_in_original;
 
 use super::text::limit_text;
 
@@ -25,9 +26,10 @@ pub(crate) fn job_task<'a>(
         Some(host) => view.hosts.get(&host).filter(|host| view.runs_tasks(host))?,
         None => host_for_file(view, job.files().next()?)?,
     };
-    if waits_for_series(view, job) {
+    if waits_for_series(view, job) || view.waits_for_layers(job) {
         return None;
     }
+    let (vm, revision) = (job.vm.filter(|_| job.vm_host == job.host), job.meta.revision);
     let mode = match &job.action {
         JobAction::Import { request, .. } => {
             let (source, checksum) = (request.source.clone(), request.checksum.clone());
@@ -37,6 +39,11 @@ pub(crate) fn job_task<'a>(
         }
         JobAction::Delete { file } if view.is_file_of_evicted_domain(file) => return None,
         JobAction::Delete { file } => return Some((host, Work::Delete(view.locate(file)?))),
+        JobAction::Merge { removed, kept, volume: _ } => {
+            let removed = removed.iter().filter(|file| !may_be_complete_in_original(view, file));
+            let removed = removed.map(|file| view.locate(file)).collect::<Option<_>>()?;
+            return Some((host, Work::Merge(MergeTask { vm, removed, kept: kept.clone(), revision })));
+        }
         JobAction::Verify => {
             let backup = view.snapshot_of_job(job)?;
             let disks = backup.disks.iter().map(|disk| view.locate(&disk.file)).collect::<Option<_>>()?;
@@ -74,12 +81,14 @@ pub(crate) fn job_task<'a>(
                 other_parents: parents.into_values().collect(),
                 bandwidth: backup.and_then(|backup| bandwidth_of(view, backup)),
             },
-            owner: copy.target_volume.map(|volume| DiskOwner { volume, incarnation, revision: job.meta.revision }),
+            owner: copy.target_volume.map(|volume| DiskOwner { volume, incarnation, revision }),
+            options: job.options,
+            revision,
             replaced: replaced_disk(view, job, copy),
         })
     };
     let copies = job.copies.iter().map(copy_task).collect::<Option<_>>()?;
-    Some((host, Work::Copy { vm: job.vm.filter(|_| job.vm_host == job.host), mode, copies }))
+    Some((host, Work::Copy { vm, mode, copies }))
 }
 
 /// What the old host of a VM must do before the VM is moved.
@@ -103,7 +112,10 @@ pub(crate) fn firmware_task<'a>(view: &'a Cluster, job: &Job) -> Option<(&'a Hos
 pub(crate) fn host_for_file<'a>(view: &'a Cluster, file: &DiskFile) -> Option<&'a Host> {
     let pool = view.pool(&file.pool)?;
     let can_open = |host: &&Host| {
-        file.host.is_none_or(|uid| uid == host.uid()) && view.runs_tasks(host) && view.pool_space(pool, host).is_ok()
+        file.host.is_none_or(|uid| uid == host.uid())
+            && view.runs_tasks(host)
+            && view.pool_space(pool, host).is_ok()
+            && (file.layers.is_none() || host.inventory.has_release_0_4())
     };
     let lacks_image = |host: &&Host| file.image.is_some_and(|image| !host.images.contains_key(&image));
     view.hosts.values().map(AsRef::as_ref).filter(can_open).min_by_key(lacks_image)
@@ -153,7 +165,7 @@ pub(crate) fn limit_result(job: &Job, mut result: JobResult) -> JobResult {
         JobResult::Failed { message } => limit_text(message),
         JobResult::Imported(image) => limit_text(&mut image.source_format),
         JobResult::Copied { disks, consistency } => {
-            disks.truncate(job.copies.len());
+            disks.truncate(if let JobAction::Merge { kept, .. } = &job.action { kept.len() } else { job.copies.len() });
             for disk in disks {
                 limit_text(&mut disk.provenance.reason);
             }

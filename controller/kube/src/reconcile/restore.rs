@@ -8,7 +8,7 @@ use berth_control::admit::{self, CloneVm};
 use berth_model::kube::{KubeKind, KubeObject};
 use berth_model::vm::{RunStrategy, Vm};
 use berth_model::{Millis, Uid, VmUid};
-use berth_state::storage::StorageCommand;
+use berth_state::storage::{RestoredParts, StorageCommand};
 use berth_state::{Body, Precondition};
 use serde_json::Value;
 
@@ -76,7 +76,10 @@ fn start_restore(draft: &mut Draft, stored: &KubeObject, spec: &Value, name: &st
     ensure_stopped(draft, stored, &vm, readiness)?;
     let (job, expect) = (job_uid(stored), Precondition { revision: Some(snapshot.meta.revision) });
     let (project, name) = (project.clone(), snapshot.meta.name.clone());
-    draft.push(&stored.author, StorageCommand::RestoreSnapshot { job, project, name, expect })?;
+    draft.push(
+        &stored.author,
+        StorageCommand::RestoreSnapshot { job, project, name, expect, parts: RestoredParts::Disks },
+    )?;
     // The snapshot may be deleted as soon as the job has ended.
     snapshot::save_vm(draft, stored, saved)
 }

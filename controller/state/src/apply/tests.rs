@@ -10,6 +10,7 @@ mod host_admin;
 mod hosts;
 mod images;
 mod invariants;
+mod layers;
 mod migrations;
 mod network_objects;
 mod networks;

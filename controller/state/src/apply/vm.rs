@@ -133,9 +133,22 @@ pub(super) fn set_spec(
         let guest = if may_change_cds { vm.spec.guest.clone() } else { spec.guest.clone() };
         // `has_nics` compares all of them that cannot change.
         let nics = vm.spec.nics.clone();
-        let is_same_otherwise =
-            VmSpec { rules, run, grace, instance_type, cpus, memory, machine, mobility, guest, nics, ..spec.clone() }
-                == vm.spec;
+        let grows = spec.disk_size > vm.spec.disk_size && cluster.can_grow_boot_disk(&vm);
+        let disk_size = if grows { vm.spec.disk_size } else { spec.disk_size };
+        let is_same_otherwise = VmSpec {
+            rules,
+            run,
+            grace,
+            instance_type,
+            cpus,
+            memory,
+            machine,
+            mobility,
+            guest,
+            nics,
+            disk_size,
+            ..spec.clone()
+        } == vm.spec;
         let is_resized = (spec.cpus, spec.memory) != (cpus, memory);
         // The threads and pages of a pinned VM were chosen together.
         if !is_same_otherwise || !has_nics || is_resized && spec.performance.is_pinned() {
@@ -162,6 +175,10 @@ pub(super) fn set_spec(
     vm.power = super::power::power_under_strategy(spec.run, vm.power);
     vm.spec = spec.clone();
     vm.meta.generation = vm.meta.generation.next();
+    if vm.assignment.is_some() && spec.disk_size > before.spec.disk_size {
+        super::hotplug::bump_plug_count(&mut vm);
+        super::table_cache::book(cluster, &mut vm);
+    }
     super::power::request_confirmation(cluster, &before, &mut vm);
     storage::follow_size(cluster, changes, &vm);
     super::power::put_vm_that_may_stop(cluster, changes, vm);

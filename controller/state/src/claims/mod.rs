@@ -144,6 +144,7 @@ impl Cluster {
         let is_scheduled = || self.snapshot_of_job(job).is_some_and(|backup| backup.facts.schedule.is_some());
         let operation = match job.action {
             JobAction::Snapshot { .. } | JobAction::Verify if is_scheduled() => Operation::ScheduledBackup,
+            JobAction::Merge { .. } => Operation::ScheduledBackup,
             JobAction::Snapshot { .. } if job.writes_backup() => Operation::Backup,
             _ => Operation::Job,
         };
@@ -163,6 +164,9 @@ impl Cluster {
         self.running_jobs()
             .filter(|job| !job.is_cancelled && !matches!(job.action, JobAction::Delete { .. }))
             .filter_map(|job| {
+                if self.holds_up_reader(job) {
+                    return self.take_over(job, Operation::Job);
+                }
                 let of_vm = job.vm.into_iter().flat_map(|vm| self.claims_on_vm(vm));
                 let of_host = job.host.and_then(|host| self.hosts.get(&host)).into_iter();
                 let mut others = of_vm.chain(of_host.flat_map(|host| self.claims_on_host(host)));

@@ -27,7 +27,7 @@ pub enum Operation {
     Drain,
     /// The update of a drained host.
     Rollout,
-    /// Also the verification of such a backup.
+    /// Also the verification of such a backup, and a merge of layers.
     ScheduledBackup,
     /// A migration in the queue that only improves the placement, or renews QEMU.
     Rebalancing,

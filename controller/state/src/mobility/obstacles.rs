@@ -128,7 +128,13 @@ impl Cluster {
                 let reason = format!("it does not see LUN {device}");
                 return Some(VolumeObstacle::PoolUnavailable { pool: file.pool, reason });
             }
-            let copied = if file.host.is_some() { file.size } else { Bytes(0) };
+            let copied = if file.host.is_some() {
+                file.size.saturating_add(self.carried_snapshots(&file, &file.pool, target).unwrap_or_default())
+            } else if let Some(obstacle) = VolumeObstacle::of_layers(&file.pool, file.tree(), target) {
+                return Some(obstacle);
+            } else {
+                Bytes(0)
+            };
             let sum = needs.entry(file.pool).or_default();
             *sum = sum.saturating_add(copied);
         }

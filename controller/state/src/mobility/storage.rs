@@ -35,7 +35,8 @@ impl Cluster {
         let mut storage = self.vm_storage(vm);
         for disk in &migration.disks {
             let file = file_of(disk);
-            let is_at_default_location = file.id == disk.volume.0 && file.pool == Pool::local().meta.name;
+            let is_at_default_location =
+                file.id == disk.volume.0 && file.pool == Pool::local().meta.name && file.layers.is_none();
             match self.locate(file).filter(|_| !is_at_default_location) {
                 Some(location) => storage.locations.insert(disk.volume, location),
                 None => storage.locations.remove(&disk.volume),

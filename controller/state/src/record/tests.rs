@@ -8,6 +8,7 @@ mod extensions;
 mod failover;
 mod guest_clusters;
 mod kube;
+mod layers;
 mod machines;
 mod migration;
 mod network;

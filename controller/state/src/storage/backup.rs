@@ -11,7 +11,7 @@ use berth_model::volume::Volume;
 use berth_model::{Actor, HostUid, Millis, Name, Timestamp, Uid, VolumeUid};
 use ipnet::{Ipv4Net, Ipv6Net};
 
-use super::{NewObject, SnapshotSource, StorageCommand};
+use super::{NewObject, RestoredParts, SnapshotSource, StorageCommand};
 use crate::{Body, Cluster, Precondition};
 
 /// The record in the description of a backup.
@@ -219,13 +219,15 @@ impl BackupCommand {
                     source: *source,
                     pool: None,
                     freeze: *freeze,
+                    with_memory: false,
                 };
                 plain.required_rights(cluster, actor)?
             }
             Self::Verify { backup, .. } => in_project(&backup.project, &[Right::VolumeUpdate]),
             Self::RestoreDisks { job, backup, .. } => {
                 let BackupRef { project, name, uid: _, expect } = backup.clone();
-                StorageCommand::RestoreSnapshot { job: *job, project, name, expect }.required_rights(cluster, actor)?
+                StorageCommand::RestoreSnapshot { job: *job, project, name, expect, parts: RestoredParts::Disks }
+                    .required_rights(cluster, actor)?
             }
             Self::Recreate(recreation) => {
                 let (mut reading, mut creating) =

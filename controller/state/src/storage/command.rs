@@ -82,6 +82,17 @@ pub enum SnapshotSource {
     Vm(VmUid),
 }
 
+/// What a restore takes from a snapshot.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum RestoredParts {
+    #[default]
+    Disks,
+    /// The next start continues the guest where it was.
+    DisksAndMemory,
+    /// The disks that were taken of these volumes.
+    Only(Vec<VolumeUid>),
+}
+
 /// The disk that a volume has by now, according to the hosts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PresentDisk {
@@ -97,6 +108,8 @@ pub struct PresentDisk {
     pub is_standalone: bool,
     /// None if it was created at its first use.
     pub provenance: Option<Provenance>,
+    /// The tree of layers that it is in.
+    pub tree: Option<Uid>,
 }
 
 /// `job` is the UID of the job that a command starts.
@@ -180,18 +193,20 @@ pub enum StorageCommand {
         host: HostUid,
         expect: Precondition,
     },
-    /// Without a pool, each disk is copied within its own.
+    /// Without a pool, each disk stays in its own, and shares blocks or layers where it can.
     CreateSnapshot {
         snapshot: NewObject,
         source: SnapshotSource,
         pool: Option<Name>,
         freeze: Millis,
+        with_memory: bool,
     },
     RestoreSnapshot {
         job: Uid,
         project: Name,
         name: Name,
         expect: Precondition,
+        parts: RestoredParts,
     },
     DeleteSnapshot {
         project: Name,
@@ -231,6 +246,11 @@ pub enum StorageCommand {
         pool: Uid,
         images: Vec<(Sha256Digest, Option<ImageInPool>)>,
     },
+    /// The leader starts the job for the files that wait for their removal from this tree of layers.
+    MergeLayers {
+        job: Uid,
+        tree: Uid,
+    },
 }
 
 impl StorageCommand {
@@ -256,6 +276,7 @@ impl StorageCommand {
             Self::DeleteSnapshot { .. } => "DeleteSnapshot",
             Self::CancelJob { .. } => "CancelJob",
             Self::GiveWay { .. } => "GiveWay",
+            Self::MergeLayers { .. } => "MergeLayers",
             Self::FinishJob { .. } => "FinishJob",
             Self::NoteDamage { .. } => "NoteDamage",
             Self::AdoptDisks { .. } => "AdoptDisks",
@@ -297,6 +318,7 @@ impl StorageCommand {
             Self::NotePools { .. }
             | Self::NotePoolImages { .. }
             | Self::GiveWay { .. }
+            | Self::MergeLayers { .. }
             | Self::FinishJob { .. }
             | Self::NoteDamage { .. }
             | Self::AdoptDisks { .. } => {

@@ -5,6 +5,7 @@ mod capacity;
 mod command;
 mod images;
 mod last_copies;
+mod layers;
 mod pool_images;
 mod private_images;
 mod roles;
@@ -14,7 +15,8 @@ use std::sync::Arc;
 
 use berth_model::image::Sha256Digest;
 use berth_model::storage::{
-    DiskFile, DiskLocation, Job, JobAction, Pool, PoolOnHost, Snapshot, StorageClass, StorageClassSpec, VmStorage,
+    DiskFile, DiskLocation, InTree, Job, JobAction, Pool, PoolOnHost, Snapshot, StorageClass, StorageClassSpec,
+    VmStorage,
 };
 use berth_model::vm::Vm;
 use berth_model::volume::{IoLimits, Volume};
@@ -22,7 +24,9 @@ use berth_model::{Bytes, HostUid, Name, Revision, Timestamp, Uid, VmUid, VolumeU
 use imbl::{OrdMap, OrdSet};
 
 pub use backup::{BackupCommand, BackupRef, Recreation, SavedBackup, SavedNetwork, SavedVm, SavedVolume};
-pub use command::{BootContent, BootDisk, NewObject, PresentDisk, SnapshotSource, StorageCommand, VolumeContent};
+pub use command::{
+    BootContent, BootDisk, NewObject, PresentDisk, RestoredParts, SnapshotSource, StorageCommand, VolumeContent,
+};
 pub use pool_images::{ImageNeed, PoolImageNeeds};
 
 use crate::cluster::{Cluster, iter_by_name};
@@ -59,15 +63,17 @@ pub(crate) struct StorageIndex {
     /// The running job that has locked a volume.
     job_by_volume: OrdMap<VolumeUid, Uid>,
     import_by_image: OrdMap<Name, Uid>,
-    /// Newest first; no list is empty.
+    /// With the snapshots of schedules. Newest first; no list is empty.
     backups_by_vm: OrdMap<VmUid, Arc<Vec<Arc<Snapshot>>>>,
     /// Hosts that have verified their copy.
     hosts_by_image: OrdMap<Sha256Digest, OrdSet<HostUid>>,
+    pub(crate) trees: layers::TreeIndex,
 }
 
 impl StorageIndex {
     pub(crate) fn update_snapshot(&mut self, before: Option<&Snapshot>, after: Option<&Arc<Snapshot>>) {
         self.update_backups_of_vm(before, after);
+        self.trees.update_snapshot(before, after.map(AsRef::as_ref));
         for disk in before.iter().flat_map(|snapshot| &snapshot.disks) {
             self.book(disk.file.host, &disk.file.pool, disk.stored, u64::wrapping_sub);
         }
@@ -77,7 +83,9 @@ impl StorageIndex {
     }
 
     fn update_backups_of_vm(&mut self, before: Option<&Snapshot>, after: Option<&Arc<Snapshot>>) {
-        let vm_of = |snapshot: &Snapshot| snapshot.vm.as_ref().filter(|_| snapshot.is_backup()).map(|vm| vm.uid);
+        let vm_of = |snapshot: &Snapshot| {
+            snapshot.vm.as_ref().filter(|_| snapshot.is_backup() || snapshot.facts.schedule.is_some()).map(|vm| vm.uid)
+        };
         if let Some(backup) = before
             && let Some(vm) = vm_of(backup)
             && let Some(backups) = self.backups_by_vm.get_mut(&vm)
@@ -103,6 +111,7 @@ impl StorageIndex {
     }
 
     pub(crate) fn update_job(&mut self, before: Option<&Job>, after: Option<&Job>) {
+        self.trees.update_job(before, after);
         if let Some(job) = before {
             self.ended_jobs.remove(&(job.meta.revision, job.meta.uid));
             if let JobAction::Import { image, .. } = &job.action {
@@ -200,6 +209,11 @@ impl Cluster {
         self.volume(VolumeUid(vm.meta.uid)).unwrap_or_else(|| Cow::Owned(self.ordinary_boot_disk(vm)))
     }
 
+    /// Whether the host of a VM enlarges its boot disk while it runs.
+    pub fn can_grow_boot_disk(&self, vm: &Vm) -> bool {
+        self.has_layers() && self.host_of(vm).is_some_and(|host| host.inventory.has_release_0_4())
+    }
+
     /// Those disks of a VM that have a record: the boot disk first.
     pub fn stored_volumes_of<'a>(&'a self, vm: &'a Vm) -> impl Iterator<Item = &'a Volume> {
         let attached = vm.spec.disks.iter().map(|disk| disk.volume);
@@ -227,6 +241,7 @@ impl Cluster {
             size: volume.spec.size,
             image: volume.required_image().map(|image| image.sha256),
             is_created_on_use: volume.storage.provenance.is_none(),
+            layers: volume.storage.tree.map(InTree::disk),
         })
     }
 
@@ -249,7 +264,7 @@ impl Cluster {
     /// Whether the file that a host has under the UID of this VM must stay when the VM is removed there.
     pub fn keeps_boot_disk(&self, vm: VmUid, host: HostUid) -> bool {
         let is_retained = self.volumes.get(&VolumeUid(vm.0)).is_some_and(|volume| {
-            volume.storage.is_retained && volume.storage.is_at_default_location() && volume.host == Some(host)
+            volume.storage.is_retained && volume.storage.has_default_file() && volume.host == Some(host)
         });
         let former = self.volumes.get(&Self::former_boot_disk_uid(vm.0));
         is_retained || former.is_some_and(|former| former.storage.file == Some(vm.0) && former.host == Some(host))
@@ -283,6 +298,11 @@ impl Cluster {
 
     /// The backups of a whole VM, newest first.
     pub fn backups_of_vm(&self, vm: VmUid) -> impl Iterator<Item = &Snapshot> {
+        self.backups_and_scheduled_snapshots(vm).filter(|backup| backup.is_backup())
+    }
+
+    /// Newest first.
+    pub fn backups_and_scheduled_snapshots(&self, vm: VmUid) -> impl Iterator<Item = &Snapshot> {
         let backups = self.storage.index.backups_by_vm.get(&vm);
         backups.into_iter().flat_map(|backups| backups.iter().map(AsRef::as_ref))
     }
@@ -370,6 +390,7 @@ impl Cluster {
             index.book_boot_disk(vm, u64::wrapping_add);
         }
         self.volumes.values().for_each(|volume| index.book_volume(volume, u64::wrapping_add));
+        self.volumes.values().for_each(|volume| index.trees.update_volume(None, Some(volume)));
         self.storage.snapshots.values().for_each(|snapshot| index.update_snapshot(None, Some(snapshot)));
         self.storage.jobs.values().for_each(|job| index.update_job(None, Some(job)));
         self.mobility.migrations.values().for_each(|migration| index.book_migration(migration, u64::wrapping_add));

@@ -1,13 +1,13 @@
 //! A small cluster with pools, and the commands that start and end jobs.
 
-use berth_model::host::StoragePool;
+use berth_model::host::{Inventory, StoragePool};
 use berth_model::placement::Selector;
 use berth_model::storage::{
     BackupSchedule, CopiedDisk, CopyMethod, ImageInPool, Job, JobAction, JobResult, PoolCapabilities, PoolKind,
     PoolOnHost, PoolSpec, Provenance, Retention, SnapshotConsistency,
 };
-use berth_model::testing::{MachineShape, digest, empty_volume_spec, host_uid, name, volume_uid};
-use berth_model::{Bytes, Millis, Name, TimeZone, Uid, VolumeUid};
+use berth_model::testing::{MachineShape, digest, empty_volume_spec, host_uid, name, vm_spec, volume_uid};
+use berth_model::{Bytes, Millis, Name, TimeZone, Uid, VmUid, VolumeUid};
 
 use super::World;
 use crate::storage::{BackupCommand, NewObject, SnapshotSource, StorageCommand, VolumeContent};
@@ -39,8 +39,23 @@ pub fn create_snapshot(object_name: &str, source: SnapshotSource, pool: Option<&
         source,
         pool: pool.map(name),
         freeze: Millis(0),
+        with_memory: false,
     }
     .into()
+}
+
+pub fn delete_snapshot(object_name: &str) -> Body {
+    StorageCommand::DeleteSnapshot {
+        project: Name::default_project(),
+        name: name(object_name),
+        expect: Precondition::default(),
+    }
+    .into()
+}
+
+/// Command that starts the job `merge`.
+pub fn merge_layers(tree: Uid) -> Body {
+    StorageCommand::MergeLayers { job: new_object("merge").uid, tree }.into()
 }
 
 /// Saves all VMs and the state at midnight, and keeps the last two.
@@ -108,6 +123,22 @@ impl World {
             world.note_pools(number, POOL_CAPACITY);
         }
         world
+    }
+
+    /// Hosts 1 to 3 of this release, and VM 1, which runs on the first.
+    pub fn with_vm_on_current_hosts() -> (Self, VmUid) {
+        let mut world = Self::with_migrating_hosts();
+        (1..=3).for_each(|number| world.set_release(number, "0.4.0"));
+        let vm = world.add_running_vm(1, vm_spec(1, Bytes::mib(64)), 1);
+        (world, vm)
+    }
+
+    /// For a host without VMs.
+    pub fn set_release(&mut self, number: u32, release: &str) {
+        self.add_host(
+            number,
+            Inventory { versions: vec![Inventory::daemon_version(release)], ..super::migration::migrating_inventory() },
+        );
     }
 
     /// Host number `number` has all pools, with this much free space in each.

@@ -60,6 +60,7 @@ impl Agent {
                     Step::Start(domain) => {
                         *progress = VmProgress { last_stale_scan: progress.last_stale_scan, ..VmProgress::default() };
                         progress.hotplug.applied_settings = index_by_key(domain.devices.iter().cloned());
+                        progress.hotplug.boot_size = Some(domain.disk_size);
                         let mut journal = self.ledger.journal(vm).after_start(domain.metadata.restart_count, now);
                         if let Some(LedgerEntry::Present(desired_vm)) = self.ledger.entries().get(&vm) {
                             // These requests were meant for an earlier run.
@@ -91,7 +92,8 @@ impl Agent {
                         progress.hotplug.last_error = None;
                         progress.hotplug.applied_settings.insert(device.key(), *device);
                     }
-                    Step::Adjust { devices, .. } => {
+                    Step::Adjust { devices, boot_size, .. } => {
+                        progress.hotplug.boot_size = boot_size.or(progress.hotplug.boot_size);
                         progress.hotplug.last_error = None;
                         progress.hotplug.applied_settings.extend(index_by_key(devices.into_iter()));
                     }

@@ -22,11 +22,14 @@ pub(crate) fn start_copy(domain: &Domain, disk: &str, target_xml: &str, flags: u
     check(unsafe { sys::virDomainBlockCopy(domain.as_ptr(), disk.as_ptr(), xml.as_ptr(), ptr::null_mut(), 0, flags) })
 }
 
-/// Starts to merge the top file of a disk into the one below it.
-pub(crate) fn start_commit(domain: &Domain, disk: &str) -> Result<(), Error> {
-    let (disk, flags) = (c_string(disk), sys::VIR_DOMAIN_BLOCK_COMMIT_ACTIVE | sys::VIR_DOMAIN_BLOCK_COMMIT_SHALLOW);
-    // SAFETY: the string is valid during the call; null stands for the top file and, with these flags, the one below it.
-    check(unsafe { sys::virDomainBlockCommit(domain.as_ptr(), disk.as_ptr(), ptr::null(), ptr::null(), 0, flags) })
+/// Starts to merge a file of a disk into the one below it; `None` is the top.
+pub(crate) fn start_commit(domain: &Domain, disk: &str, upper: Option<&str>) -> Result<(), Error> {
+    let (disk, upper) = (c_string(disk), upper.map(c_string));
+    let (upper, active) =
+        upper.as_ref().map_or((ptr::null(), sys::VIR_DOMAIN_BLOCK_COMMIT_ACTIVE), |path| (path.as_ptr(), 0));
+    let flags = active | sys::VIR_DOMAIN_BLOCK_COMMIT_SHALLOW;
+    // SAFETY: the strings are valid during the call; with these flags, null stands for the file below.
+    check(unsafe { sys::virDomainBlockCommit(domain.as_ptr(), disk.as_ptr(), ptr::null(), upper, 0, flags) })
 }
 
 /// Ends the job of a disk, and waits for that.

@@ -11,7 +11,7 @@ use crate::scan::{MAX_XML_BYTES, MAX_XML_NODES};
 
 /// The longest values are the names of dirty bitmaps.
 const MAX_VALUE_BYTES: usize = 128;
-/// The parser recurses. A disk below an overlay has the deepest elements, at level 8.
+/// The parser recurses. The image below 16 layers has the deepest elements, at level 22.
 const MAX_DEPTH: usize = 32;
 
 /// Why a host does not accept what another has sent.

@@ -346,8 +346,13 @@ fn has_same_image(disk: &Element, unchecked: Node<'_, '_>) -> bool {
     let Some(source) = child(unchecked, "devices").and_then(|devices| devices.children().find(is_counterpart)) else {
         return false;
     };
-    let source_image = child(source, "backingStore").and_then(|image| child(image, "source"));
-    let source_name = source_image.map(|image| Path::new(image.attribute("file").unwrap_or_default()).file_name());
-    let own_image = disk.find("backingStore").and_then(|image| image.attribute_of("source", "file"));
-    disk.attribute("type") == Some("file") && source_name == own_image.map(|image| Path::new(image).file_name())
+    let on_source: Vec<_> = crate::xml::disk::lower_paths(source).collect();
+    let own = std::iter::successors(disk.find("backingStore"), |layer| layer.find("backingStore"));
+    let own: Vec<_> = own.filter_map(|layer| layer.attribute_of("source", "file")).collect();
+    // The target has layers only as copies of those of the source, and the lowest gets another name.
+    let is_same = |(one, other): (&&str, &&str)| {
+        let [one, other] = [one, other].map(Path::new);
+        one.file_name() == other.file_name() || one.extension().is_some_and(|layer| other.extension() == Some(layer))
+    };
+    disk.attribute("type") == Some("file") && own.len() == on_source.len() && own.iter().zip(&on_source).all(is_same)
 }

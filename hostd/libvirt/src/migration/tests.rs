@@ -66,6 +66,7 @@ impl Target {
                 sector_size: 512,
                 io_support,
                 is_preallocated: false,
+                lower: Vec::new(),
             };
             files.volumes.push(file);
         }

@@ -35,6 +35,13 @@ pub(crate) fn source_path<'a>(node: roxmltree::Node<'a, '_>) -> Option<&'a str> 
     ["file", "dev", "name"].into_iter().find_map(|name| source.attribute(name))
 }
 
+/// The files below the top of a disk, from the top down.
+pub(crate) fn lower_paths<'a>(disk: roxmltree::Node<'a, '_>) -> impl Iterator<Item = &'a str> {
+    let layers =
+        std::iter::successors(Some(disk), |layer| layer.children().find(|child| child.has_tag_name("backingStore")));
+    layers.skip(1).filter_map(source_path)
+}
+
 /// Prefix of the alias of a boot disk whose serial number is not its UID. It differs because such a disk is never detached.
 const BOOT_ALIAS_PREFIX: &str = "ua-boot-";
 
@@ -57,6 +64,8 @@ pub(crate) const fn boot_target(bus: DiskBus) -> &'static str {
 pub struct VolumeFile {
     /// Absolute path of the file.
     pub path: PathBuf,
+    /// Its other layers, from the top down.
+    pub lower: Vec<PathBuf>,
     /// The backing image, if the volume was created from one.
     pub base_image: Option<BaseImage>,
     pub kind: DiskKind,
@@ -97,7 +106,7 @@ impl DiskKind {
     }
 
     /// The cache for this much of tables, if QEMU's default is too small for them.
-    fn table_cache(&self, tables: Bytes) -> Option<Element> {
+    pub(crate) fn table_cache(&self, tables: Bytes) -> Option<Element> {
         const DEFAULT_OF_QEMU: Bytes = Bytes::mib(32);
         /// The same setting covers the reference counts.
         const FOR_REFERENCE_COUNTS: Bytes = Bytes::mib(1);
@@ -118,7 +127,7 @@ impl DiskKind {
 pub(crate) fn mirror_target(file: &VolumeFile, length: Option<u64>, tables: Bytes) -> Result<String, RenderError> {
     let source = file.kind.source(&file.path)?.children(length.map(slices));
     let driver = Element::new("driver").attr("type", file.kind.format()).children(file.kind.table_cache(tables));
-    Ok(file.kind.disk().child(driver).child(source).child(backing(file.base_image.as_ref())?).render()?)
+    Ok(file.kind.disk().child(driver).child(source).child(file.backing(tables)?).render()?)
 }
 
 /// Limits the source of a disk to its first `length` bytes.
@@ -150,6 +159,15 @@ impl HostIoSupport {
 }
 
 impl VolumeFile {
+    /// Names every file, so that neither libvirt nor QEMU follows a header.
+    fn backing(&self, tables: Bytes) -> Result<Element, RenderError> {
+        self.lower.iter().try_rfold(backing_image(self.base_image.as_ref())?, |below, path| {
+            let format =
+                Element::new("format").attr("type", self.kind.format()).children(self.kind.table_cache(tables));
+            Ok(Element::new("backingStore").attr("type", "file").child(format).child(source(path)?).child(below))
+        })
+    }
+
     /// `tables` is the memory for the tables of a qcow2 file.
     fn driver(&self, tables: Bytes, write_through: bool, capabilities: &Capabilities) -> Element {
         let is_in_ceph = matches!(self.kind, DiskKind::Rbd(_));
@@ -186,7 +204,7 @@ fn source(path: &Path) -> Result<Element, RenderError> {
     Ok(Element::new("source").attr("file", require_absolute(path)?))
 }
 
-fn backing(base: Option<&BaseImage>) -> Result<Element, RenderError> {
+fn backing_image(base: Option<&BaseImage>) -> Result<Element, RenderError> {
     Ok(match base {
         None => Element::new("backingStore"),
         Some(base) => Element::new("backingStore")
@@ -232,7 +250,7 @@ pub(crate) fn volume_disk(
         .attr_if(slot.on_bridge.is_some(), "model", MODEL_ON_BRIDGE)
         .child(driver)
         .child(file.kind.source(&file.path)?)
-        .child(backing(file.base_image.as_ref())?)
+        .child(file.backing(slot.table_cache.for_disk(disk.spec.size))?)
         .child(Element::new("target").attr("dev", slot.target).attr("bus", disk.bus))
         .children(block_io(file.sector_size))
         .children(io_tune(disk.spec.limits))
@@ -345,7 +363,7 @@ pub(super) fn main_disk(
         .attr("device", "disk")
         .child(driver)
         .child(files.disk_kind.source(&files.disk)?)
-        .child(backing(files.base_image.as_ref())?)
+        .child(files.boot_disk().backing(spec.table_cache.for_disk(spec.disk_size))?)
         .child(Element::new("target").attr("dev", boot_target(options.boot_bus)).attr("bus", options.boot_bus))
         .children(block_io(files.sector_size))
         .children(io_tune(options.boot_limits))

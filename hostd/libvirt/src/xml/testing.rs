@@ -169,6 +169,7 @@ pub(crate) fn files() -> VmFiles {
         qemu_user: None,
         spare_slots: super::SpareSlots::RootPorts,
         notes: Vec::new(),
+        lower: Vec::new(),
     }
 }
 
@@ -243,6 +244,7 @@ pub(crate) fn all_hardware_spec() -> (DomainSpec, VmFiles) {
             sector_size: 512,
             io_support,
             is_preallocated: false,
+            lower: Vec::new(),
         });
     }
     (spec, files)

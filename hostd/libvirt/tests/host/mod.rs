@@ -156,6 +156,7 @@ impl TestLibvirt {
             qemu_user: None,
             spare_slots: berth_libvirt::SpareSlots::Bridges,
             notes: Vec::new(),
+            lower: Vec::new(),
         };
         let consoles = UnixListener::bind(&files.console_socket).unwrap();
         TestVm { backend: self.backend(), host: self, spec: spec(vm), files, console_listener: consoles }

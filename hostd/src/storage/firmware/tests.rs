@@ -60,6 +60,7 @@ impl Pool {
             size: Bytes::mib(1),
             image: None,
             is_created_on_use: true,
+            layers: None,
         };
         DiskLocation { pool: PoolRef { uid: vm_uid(self.uid).0, name: name("nfs"), kind, preallocates: false }, file }
     }

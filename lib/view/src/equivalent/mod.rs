@@ -144,7 +144,7 @@ pub fn describe(method: &str, request: &[u8]) -> Result<Equivalent, DecodeError>
         "ProtectVolume" => ProtectVolumeRequest: storage::protect_volume;
         "DeleteVolume" => DeleteVolumeRequest: naming!("volume delete" in_project);
         "CreateSnapshot" => CreateSnapshotRequest: storage::create_snapshot;
-        "RestoreSnapshot" => RestoreSnapshotRequest: naming!("snapshot restore" in_project);
+        "RestoreSnapshot" => RestoreSnapshotRequest: storage::restore_snapshot;
         "VerifyBackup" => VerifyBackupRequest: naming!("backup verify" in_project);
         "DeleteSnapshot" => DeleteSnapshotRequest: naming!("snapshot delete" in_project);
         "CreatePool" => CreatePoolRequest: storage::create_pool, storage::pool_manifest;

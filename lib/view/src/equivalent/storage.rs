@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 
-use berth_model::storage::PoolAccess;
+use berth_model::storage::{Pool, PoolAccess};
 use berth_proto::v1;
 use serde_json::{Value, json};
 
@@ -107,7 +107,18 @@ pub(super) fn create_snapshot(request: &mut v1::CreateSnapshotRequest) -> Option
         .text("vm", &mut request.vm)
         .text("volume", &mut request.volume)
         .text("pool", &mut request.pool);
-    Some(command.each("freeze", freeze).flag("full", take(&mut request.full)).pairs("label", &mut request.labels))
+    Some(
+        command
+            .each("freeze", freeze)
+            .flag("full", take(&mut request.full))
+            .flag("with-memory", take(&mut request.with_memory))
+            .pairs("label", &mut request.labels),
+    )
+}
+
+pub(super) fn restore_snapshot(request: &mut v1::RestoreSnapshotRequest) -> Option<Command> {
+    let command = Command::about("snapshot restore", &mut request.project, &mut request.name);
+    Some(command.each("volume", take(&mut request.volumes)).flag("without-memory", take(&mut request.without_memory)))
 }
 
 pub(super) fn create_pool(request: &mut v1::CreatePoolRequest) -> Option<Command> {
@@ -156,11 +167,18 @@ pub(super) fn pool_manifest(request: &mut v1::CreatePoolRequest) -> Option<Value
 }
 
 pub(super) fn update_pool(request: &mut v1::UpdatePoolRequest) -> Option<Command> {
+    let is_of_snapshots = request.name == Pool::local_name().as_str();
+    let mut of_schedule = |verb: &str| {
+        let (pool, noun) = (take(&mut request.name), if is_of_snapshots { "snapshot" } else { "backup" });
+        (Command::new(&format!("{noun} schedule {verb}")), (!is_of_snapshots).then_some(pool))
+    };
     if let Some(schedule) = request.remove_schedules.pop() {
-        return Some(Command::new("backup schedule delete").word(schedule).text("pool", &mut request.name));
+        let (command, pool) = of_schedule("delete");
+        return Some(command.word(schedule).each("pool", pool));
     }
     if let Some(schedule) = request.put_schedules.pop() {
-        return Some(create_schedule(schedule.into()).text("pool", &mut request.name));
+        let (command, pool) = of_schedule("create");
+        return Some(with_schedule(command, schedule.into()).each("pool", pool));
     }
     let command = Command::new("pool update")
         .word(take(&mut request.name))
@@ -174,9 +192,9 @@ pub(super) fn update_pool(request: &mut v1::UpdatePoolRequest) -> Option<Command
     })
 }
 
-fn create_schedule(spec: ScheduleSpec) -> Command {
+fn with_schedule(command: Command, spec: ScheduleSpec) -> Command {
     let if_set = |count: u32| (count > 0).then_some(count);
-    Command::new("backup schedule create")
+    command
         .word(spec.name)
         .flag("all-vms", spec.selector.as_deref() == Some(""))
         .flag("all-projects", spec.selector.is_some() && spec.project.is_none())

@@ -4,6 +4,7 @@ use berth_model::host::StoragePool;
 use berth_model::image::{ImageSpec, Sha256Digest};
 use berth_model::session::UserData;
 use berth_model::storage::*;
+use berth_model::storage::{CopyOptions, InTree};
 use berth_model::{Bytes, HostUid, Incarnation, Millis, Revision, Uid, VmUid, VolumeUid};
 use proptest::prelude::*;
 
@@ -38,6 +39,7 @@ fn locations() -> Vec<DiskLocation> {
         size: Bytes(4096),
         image: Some(DIGEST),
         is_created_on_use: true,
+        layers: Some(InTree::snapshot("tree".parse().unwrap())),
     };
     let pools = kinds.map(|kind| PoolRef {
         uid: Uid::from_bits(4),
@@ -68,6 +70,8 @@ fn tasks_round_trip() {
         owner: Some(owner()),
         replaced: Some(Uid::from_bits(8)),
         backup: BackupOptions { is_full: true, other_parents: vec![Uid::from_bits(9)], bandwidth: Some(Bytes(3)) },
+        options: CopyOptions::default(),
+        revision: Revision(7),
     };
     let sources = [
         ImageSource::Urls(vec!["a".into()]),
@@ -180,6 +184,7 @@ fn searches_and_listings_round_trip() {
         is_standalone: true,
         provenance: Some(Provenance { method: CopyMethod::Reflink, reason: "a".into() }),
         owner: Some(owner()),
+        tree: None,
     };
     let listing =
         DiskListing { disks: vec![disk], completed: [(pool.name, [id].into())].into(), open: ["b".into()].into() };
@@ -195,4 +200,12 @@ fn release_0_2_initialises_no_encrypted_pool() {
     let plain = PoolProbe { may_initialise: true, ..PoolProbe::of(locations()[6].pool.clone()) };
     assert!(v1::HostPoolProbe::from(&plain).may_initialise);
     assert!(!v1::HostPoolProbe::from(&PoolProbe { access: encrypted(), ..plain }).may_initialise);
+}
+
+#[test]
+fn earlier_hosts_find_no_disk_with_layers() {
+    let mut location = locations().remove(0);
+    location.file.is_created_on_use = true;
+    let seen = DiskLocation::try_from(v1::HostDiskLocation { layered: None, ..(&location).into() }).unwrap().file;
+    assert!(seen.id != location.file.id && !seen.is_created_on_use);
 }

@@ -4,6 +4,7 @@
 
 mod calls;
 mod data;
+mod layers;
 mod migration;
 mod pool_images;
 mod tasks;
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_host::step::{DiskLocations, Step};
 use berth_model::image::Sha256Digest;
-use berth_model::storage::{DiskLocation, DiskOwner, Pool};
+use berth_model::storage::{DiskFile, DiskLocation, DiskOwner, Pool};
 use berth_model::vm::DomainState;
 use berth_model::{Name, Revision, Uid, VmUid, VolumeUid};
 
@@ -37,18 +38,24 @@ struct FileKey {
     host: Option<usize>,
     pool: Name,
     id: Uid,
+    /// Of a sealed layer, which keeps its ID when it moves to another tree.
+    sealed_in: Option<Uid>,
 }
 
 impl FileKey {
     /// The file that a host opens for a location.
     fn of(location: &DiskLocation, host: usize) -> Self {
         let host = (!location.pool.kind.is_shared()).then_some(host);
-        Self { host, pool: location.pool.name.clone(), id: location.file.id }
+        Self::of_file(&location.file, host)
+    }
+
+    fn of_file(file: &DiskFile, host: Option<usize>) -> Self {
+        Self { host, pool: file.pool.clone(), id: file.id, sealed_in: file.tree().filter(|_| file.is_sealed_layer()) }
     }
 
     /// The file of a disk without a location.
     fn by_default(id: Uid, host: usize) -> Self {
-        Self { host: Some(host), pool: Pool::local().meta.name.clone(), id }
+        Self { host: Some(host), pool: Pool::local().meta.name.clone(), id, sealed_in: None }
     }
 }
 
@@ -74,6 +81,7 @@ struct OpenDisk {
 #[derive(Debug, Default)]
 pub(super) struct Storage {
     files: BTreeMap<FileKey, File>,
+    trees: layers::Trees,
     /// By host and VM.
     open_disks: BTreeMap<(usize, VmUid), BTreeMap<VolumeUid, OpenDisk>>,
     /// Those of domains that have only a copy of their guest.
@@ -132,6 +140,9 @@ impl World {
             if location.is_none_or(|location| location.file.is_created_on_use) {
                 self.storage.files.entry(file.clone()).or_default().image = location.and_then(|at| at.file.image);
             }
+            self.storage
+                .trees
+                .close(&file, Revision(self.hosts[host].machine.domains()[&vm].spec.metadata.stamp.epoch.0));
             self.check_content(volume, &file);
             self.storage.open_disks.entry((host, vm)).or_default().insert(volume, OpenDisk { file, is_read_only });
         }
@@ -159,6 +170,7 @@ impl World {
     }
 
     fn remove_file(&mut self, file: &FileKey) {
+        self.storage.trees.remove(file);
         if self.storage.files.remove(file).is_some() {
             self.checker.record_event(format_args!("{file:?} is removed"));
             self.check_removal(file);

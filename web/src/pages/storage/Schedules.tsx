@@ -1,7 +1,7 @@
-// The backup schedules of a pool. Each change is one of the pool.
+// The schedules of a backup pool, and those of snapshots, which the built-in pool has. Each change is one of the pool.
 import { Plus } from "lucide-react";
 
-import { call, step, useCan, useProjects, writeTo } from "@/api";
+import { call, step, useCan, useProjects, useRead, writeTo } from "@/api";
 import { type BackupSchedule, PoolService, type StoragePool } from "@/gen/berth/v1/pool_pb";
 import { nameError } from "@/lib/format";
 import {
@@ -28,6 +28,8 @@ import { formOf, intervalText, parseInterval, parseTime, scheduleOf, timeText } 
 const RIGHTS = ["cluster.update", "cluster.backup", "volume.use", "volume.delete"];
 const RULES = ["last", "daily", "weekly", "monthly"] as const;
 
+const takesSnapshots = (pool: StoragePool): boolean => pool.meta?.name === "local";
+
 function intervalError(text: string): string | false {
   return text.trim() !== "" && !parseInterval(text) && "Write it like 30m, 6h or 7d.";
 }
@@ -35,6 +37,7 @@ function intervalError(text: string): string | false {
 /** Without `schedule`, it creates one. */
 function EditSchedule({ pool, schedule, onClose }: Closable & { pool: StoragePool; schedule?: BackupSchedule }) {
   const { values, bind } = useFields(() => formOf(schedule));
+const isBackup = !takesSnapshots(pool);
   const projects = [{ value: "", label: "All projects" }, ...named(useProjects())];
   // The request would replace that schedule.
   const isTaken = !schedule && !!pool.spec?.schedules.some(({ name }) => name === values.name);
@@ -57,11 +60,11 @@ function EditSchedule({ pool, schedule, onClose }: Closable & { pool: StoragePoo
       {!schedule && (
         <NameField {...bind("name")} error={isTaken ? "The pool has this schedule already." : nameError(values.name)} />
       )}
-      <CheckField
+      {isBackup && <CheckField
         label="Back up VMs"
         error={!values.savesVms && !values.clusterState && "Choose VMs, the state of the cluster, or both."}
         {...bind("savesVms")}
-      />
+      />}
       {values.savesVms && (
         <FieldRow>
           <SelectField label="Project" options={projects} {...bind("project")} />
@@ -73,19 +76,19 @@ function EditSchedule({ pool, schedule, onClose }: Closable & { pool: StoragePoo
           />
         </FieldRow>
       )}
-      <CheckField label="Back up the state of the cluster" {...bind("clusterState")} />
+      {isBackup && <CheckField label="Back up the state of the cluster" {...bind("clusterState")} />}
       <FieldRow>
         <TextField
           label="Every"
           required
-          hint="The first backups start at once."
+          hint="The first run starts at once."
           error={intervalError(values.every)}
           {...bind("every")}
         />
         <TextField
           label="At"
           required
-          hint="Weekly backups are on Sundays."
+          hint="Weekly runs are on Sundays."
           error={parseTime(values.at) === undefined && "Write a time from 00:00 to 23:59."}
           {...bind("at")}
         />
@@ -101,9 +104,9 @@ function EditSchedule({ pool, schedule, onClose }: Closable & { pool: StoragePoo
         ))}
       </FieldRow>
       <p className="muted">
-        Backups of this schedule that no rule keeps are deleted at once. Without any rule, all stay.
+        {isBackup ? "Backups of this schedule that no rule keeps are deleted at once. Without any rule, all stay." : "The rules together keep 1 to 14 snapshots of each VM. Its others from this schedule are deleted."}
       </p>
-      <FieldRow>
+      {isBackup && <FieldRow>
         <TextField
           label="Verify every"
           placeholder="Never"
@@ -112,7 +115,7 @@ function EditSchedule({ pool, schedule, onClose }: Closable & { pool: StoragePoo
         />
         <CountField label="Backups at once" placeholder="4" {...bind("maxRunning")} />
         <SizeField label="Limit per second" placeholder="None" {...bind("bandwidth")} />
-      </FieldRow>
+      </FieldRow>}
     </FormDialog>
   );
 }
@@ -125,7 +128,7 @@ function DeleteSchedule({ pool: { meta }, name, onClose }: Closable & { pool: St
       done={`Deleted the schedule ${name}`}
       method={PoolService.method.updatePool}
       request={() => ({ write: writeTo(meta), name: meta?.name ?? "", removeSchedules: [name] })}
-      loses={["Its future backups, and the alert when they are missing. The backups that it has made stay."]}
+      loses={["Its future runs, and the alert when they are missing. What it has made stays."]}
       onClose={onClose}
     />
   );
@@ -174,10 +177,10 @@ export function Schedules({ pool }: { pool: StoragePool }) {
             },
           ),
           textColumn("Keeps", keptBy, { grow: 2 }),
-          textColumn("Verifies", ({ verifyEveryMs }) =>
-            verifyEveryMs ? `Every ${intervalText(verifyEveryMs)}` : "Never",
-          ),
-          { key: "state", header: "State saved", cell: (schedule) => <StateSaved pool={pool} schedule={schedule} /> },
+          ...(takesSnapshots(pool) ? [] : [
+textColumn("Verifies", ({ verifyEveryMs }: BackupSchedule) => verifyEveryMs ? `Every ${intervalText(verifyEveryMs)}` : "Never"),
+{ key: "state", header: "State saved", cell: (schedule: BackupSchedule) => <StateSaved pool={pool} schedule={schedule} /> },
+]),
         ]}
         rowActions={(schedule) => [
           mayChange && { label: "Change…", onSelect: opener(EditSchedule, { pool, schedule }) },
@@ -187,8 +190,13 @@ export function Schedules({ pool }: { pool: StoragePool }) {
             onSelect: opener(DeleteSchedule, { pool, name: schedule.name }),
           },
         ]}
-        empty={<Empty title="No schedules">A schedule backs up VMs regularly, and deletes their old backups.</Empty>}
+        empty={<Empty title="No schedules">A schedule {takesSnapshots(pool) ? "takes snapshots of" : "backs up"} VMs regularly, and deletes the old ones.</Empty>}
       />
     </Card>
   );
+}
+
+export function SnapshotSchedules() {
+  const pool = useRead(PoolService.method.listPools, {}).data?.pools.find(takesSnapshots);
+  return pool && <Schedules pool={pool} />;
 }

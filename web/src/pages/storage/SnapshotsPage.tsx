@@ -15,6 +15,7 @@ import { BACKUP_TABS } from "./backupStatus";
 import { CloneFromSnapshot, CreateSnapshot } from "./copyDialogs";
 import { ExportDisks } from "./ExportDisks";
 import { RestoreBackup } from "./RestoreBackup";
+import { SnapshotSchedules } from "./Schedules";
 import { CreateVolume } from "./volumeDialogs";
 
 const CONSISTENCY: Record<string, string> = {
@@ -144,6 +145,7 @@ export default function SnapshotsPage() {
           </Empty>
         }
       />
+{!backup && can("cluster.update", "") && <SnapshotSchedules />}
     </Page>
   );
 }

@@ -4,7 +4,7 @@ import { PoolService } from "@/gen/berth/v1/pool_pb";
 import { type Snapshot, SnapshotService } from "@/gen/berth/v1/snapshot_pb";
 import { type Vm, VmPhase, VmService } from "@/gen/berth/v1/vm_pb";
 import { dateTime, nameError, plural } from "@/lib/format";
-import { Button, Confirm, Notice, SelectField, TextField, toast, useFields } from "@/ui";
+import { Button, CheckField, Confirm, Notice, SelectField, TextField, toast, useFields } from "@/ui";
 
 import { ChangeForm, ConfirmChange } from "../shared/Change";
 import * as read from "../shared/read";
@@ -33,20 +33,23 @@ export function TakeSnapshot({ vm, onClose }: { vm: Vm; onClose: () => void }) {
   const form = useFields(() => ({
     name: `${vmName.slice(0, 47)}-${new Date().toJSON().slice(0, 19).replace(/[-:]/g, "").replace("T", "-")}`,
     pool: "",
+memory: false,
   }));
   const { name, pool } = form.values;
+const canSaveMemory = pool === "" && isIn(vm, VmPhase.RUNNING);
+const withMemory = canSaveMemory && form.values.memory;
   return (
     <ChangeForm
       title={`Take a snapshot of ${vmName}`}
       submit="Take snapshot"
       method={SnapshotService.method.createSnapshot}
-      request={() => ({ project, name: read.name(name), vm: vmName, pool, backup: pool !== "" })}
+      request={() => ({ project, name: read.name(name), vm: vmName, pool, backup: pool !== "", withMemory })}
       after={(answer) => void announce(answer, `${name} is ready.`)}
       onClose={onClose}
     >
       <p className="prose">
         It holds all disks at one moment.
-        {isUp(vm) && " If the guest has an agent, its file systems are frozen for that moment."}
+        {isUp(vm) && !withMemory && " If the guest has an agent, its file systems are frozen for that moment."}
       </p>
       <TextField label="Name" error={nameError(name)} {...form.bind("name")} />
       <SelectField
@@ -57,7 +60,8 @@ export function TakeSnapshot({ vm, onClose }: { vm: Vm; onClose: () => void }) {
         ]}
         {...form.bind("pool")}
       />
-    </ChangeForm>
+    {canSaveMemory && <CheckField label="Include the memory" hint="A restore then continues the guest where it was. It is paused while its memory is written." {...form.bind("memory")} />}
+</ChangeForm>
   );
 }
 
@@ -90,23 +94,29 @@ export function RestoreSnapshot({ snapshot, onClose }: SnapshotProps) {
   const presentName = snapshot.presentVm ?? snapshot.vm;
   const vm = useRead(VmService.method.getVm, presentName ? { project, name: presentName } : undefined).data?.vm;
   const running = vm && isUp(vm) ? vm : undefined;
+const { values, bind } = useFields(() => ({ volume: "", memory: true }));
+const all = snapshot.disks.map(({ volume }) => volume);
+const replaced = values.volume ? [values.volume] : all;
+const parts = { volumes: values.volume ? replaced : [], withoutMemory: !values.memory };
   return (
     <ConfirmChange
       title={`Restore ${name}?`}
       action="Restore"
       loses={[
-        `Everything that was written to ${snapshot.disks.map(({ volume }) => volume).join(", ")} since ${dateTime(createdAtMs)}`,
+        `Everything that was written to ${replaced.join(", ")} since ${dateTime(createdAtMs)}`,
       ]}
       method={SnapshotService.method.restoreSnapshot}
-      request={() => read.need(running ? undefined : { project, name, write: writeTo(snapshot.meta) })}
+      request={() => read.need(running ? undefined : { project, name, ...parts, write: writeTo(snapshot.meta) })}
       after={(answer) => void announce(answer, `${name} is restored.`)}
       onClose={onClose}
     >
       <p>
-        The data of {plural(snapshot.disks.length, "disk")}
+        The data of {plural(replaced.length, "disk")}
         {presentName && ` of the VM ${presentName}`} is replaced. To keep the present data, take a snapshot first.
       </p>
-      {running && <MustStop vm={running} />}
+      {all.length > 1 && <SelectField label="Disks" options={[{ value: "", label: "All" }, ...all.map((value) => ({ value, label: `Only ${value}` }))]} {...bind("volume")} />}
+{snapshot.withMemory && !values.volume && <CheckField label="Continue from the saved memory at the next start" {...bind("memory")} />}
+{running && <MustStop vm={running} />}
     </ConfirmChange>
   );
 }

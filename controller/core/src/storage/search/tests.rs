@@ -41,6 +41,7 @@ fn found(volume: VolumeUid, id: &str, pool: &str, revision: Option<u64>) -> Foun
         is_standalone: true,
         provenance: Some(Provenance { method: CopyMethod::FullCopy, reason: String::new() }),
         owner: revision.map(|revision| DiskOwner { volume, incarnation: Incarnation(0), revision: Revision(revision) }),
+        tree: None,
     }
 }
 

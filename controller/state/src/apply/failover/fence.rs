@@ -72,7 +72,7 @@ fn dispose_boot_disk(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm, 
     let (file, mut volume) = (cluster.volume_file(volume), Volume { host: None, ..Volume::clone(volume) });
     // Another name, because the removal of the old file may come late.
     volume.storage.file = Some(storage::derive_uid(vm.meta.uid, &format!("fence {fence}"), 0));
-    (volume.storage.provenance, volume.storage.is_standalone) = (None, false);
+    (volume.storage.provenance, volume.storage.is_standalone, volume.storage.tree) = (None, false, None);
     cluster.put_volume(changes, volume);
     if let Some(file) = file {
         storage::delete_file(cluster, changes, &vm.meta.project, file);

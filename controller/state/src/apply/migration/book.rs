@@ -1,7 +1,7 @@
 //! Books the target of a queued migration: threads, pages, and a new file for each local disk.
 
 use berth_model::mobility::{Migration, MigrationState, MigrationTarget, MovedDisk};
-use berth_model::storage::DiskFile;
+use berth_model::storage::{DiskFile, InTree};
 use berth_model::vm::{Resources, Vm};
 use berth_model::{Epoch, HostUid, Uid};
 
@@ -62,9 +62,12 @@ fn plan_disks(cluster: &Cluster, vm: &Vm, host: HostUid, seed: Uid) -> Vec<Moved
     for (number, (volume, source)) in local.enumerate() {
         // Without overlays, the image only filled the disk when it was created, and is copied with it.
         let has_overlays = cluster.pool(&source.pool).is_some_and(|pool| pool.spec.kind.has_overlays());
+        let id = derive_uid(seed, "file", number);
+        let carried = cluster.hosts.get(&host).and_then(|host| cluster.carried_snapshots(&source, &source.pool, host));
         let target = DiskFile {
             host: Some(host),
-            id: derive_uid(seed, "file", number),
+            id,
+            layers: carried.map(|_| InTree::disk(id)),
             image: source.image.filter(|_| has_overlays),
             is_created_on_use: false,
             ..source.clone()

@@ -9,7 +9,7 @@ use berth_model::vm::{Assignment, DomainState, Resources, StopReason, Vm};
 use berth_model::volume::Volume;
 use berth_model::{Epoch, HostUid, Stamp, VmUid, VolumeUid};
 
-use crate::apply::storage::{delete_file, keep_former_disk};
+use crate::apply::storage::{delete_file, keep_former_disk, relocate_snapshots};
 use crate::{Change, Cluster};
 
 /// Changes nothing but the state of the migration.
@@ -22,6 +22,7 @@ pub(super) fn switch(cluster: &mut Cluster, changes: &mut Vec<Change>, migration
     let MigrationTarget { host, epoch, resources } = booked_target(&migration);
     for disk in &migration.disks {
         set_file(cluster, changes, disk.volume, &disk.target);
+        relocate_snapshots(cluster, changes, &disk.source, &disk.target);
     }
     let vm = migration.vm;
     let switched = Migration { state: MigrationState::Switched, state_since: cluster.last_entry_time, ..migration };
@@ -95,6 +96,7 @@ pub(super) fn keep_on_source(
     }
     for disk in &migration.disks {
         set_file(cluster, changes, disk.volume, &disk.source);
+        relocate_snapshots(cluster, changes, &disk.target, &disk.source);
     }
     // Higher than that of the target, so that the latest placement of a VM always has the highest epoch.
     let epoch = Epoch(cluster.revision.next().0);
@@ -203,6 +205,7 @@ fn set_file(cluster: &mut Cluster, changes: &mut Vec<Change>, uid: VolumeUid, fi
 fn with_file(cluster: &Cluster, uid: VolumeUid, file: &DiskFile) -> Volume {
     let mut volume = cluster.volume(uid).expect("a migrating VM keeps its volumes").into_owned();
     volume.host = file.host;
+    volume.storage.tree = file.tree();
     volume.storage.file = (file.id != uid.0).then_some(file.id);
     volume.storage.is_standalone = file.image.is_none();
     if file.is_created_on_use {

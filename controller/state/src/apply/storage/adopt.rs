@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use berth_model::storage::Job;
 use berth_model::vm::{DomainState, Vm};
 use berth_model::{HostUid, VmUid, VolumeUid};
 
@@ -40,7 +41,7 @@ fn switch_volume(
     changes: &mut Vec<Change>,
     disk: &PresentDisk,
 ) -> Result<Option<VmUid>, Rejection> {
-    let PresentDisk { volume, expect, pool, host, id, device, is_standalone, provenance } = disk.clone();
+    let PresentDisk { volume, expect, pool, host, id, device, is_standalone, provenance, tree } = disk.clone();
     let mut volume = find_volume(cluster, volume, expect)?;
     claims::check(cluster.claim_on_volume(volume.uid()), Operation::DiskChange)?;
     if pool::find(cluster, &pool)?.spec.kind.is_shared() == host.is_some() {
@@ -54,17 +55,26 @@ fn switch_volume(
     if cluster.all_files().any(|other| Some(other.id) == file || device.is_some() && other.device == device) {
         return Err(refused(format!("disk {id} or its LUN belongs to something else")));
     }
+    if tree.is_some_and(|tree| cluster.jobs_in_tree(tree).any(Job::is_merge)) {
+        return Err(refused(format!("the layers of disk {id} are being merged")));
+    }
+    let former = cluster.volume_file(&volume);
     if pool != *volume.storage.pool_name() {
         volume.storage.class = None;
     }
     volume.host = host;
     volume.storage.set_pool(&pool);
     volume.storage.file = file;
+    volume.storage.tree = tree;
     volume.storage.device = device;
     volume.storage.is_standalone = is_standalone;
     volume.storage.provenance = provenance;
-    let holder = volume.holder;
+    let (holder, present) = (volume.holder, cluster.volume_file(&volume));
     cluster.put_volume(changes, volume);
+    // Only a move begins a tree with the disk itself, and it has taken the snapshots along.
+    if let Some((former, present)) = former.zip(present).filter(|_| tree == Some(id)) {
+        super::relocate_snapshots(cluster, changes, &former, &present);
+    }
     Ok(holder)
 }
 

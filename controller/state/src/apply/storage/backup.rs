@@ -11,7 +11,7 @@ use super::replace::{self, Scope};
 use super::{check_revision, copy, derive_uid, job, not_found, pool, recreate, refused, snapshot};
 use crate::claims::Operation;
 use crate::restore::{are_disks_withheld, is_withheld_state};
-use crate::storage::{BackupCommand, BackupRef, SnapshotSource};
+use crate::storage::{BackupCommand, BackupRef, RestoredParts, SnapshotSource};
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
 
 /// The leader compares each with every VM.
@@ -48,7 +48,7 @@ pub(super) fn execute(
             pool::delete(cluster, changes, pool, *expect)
         }
         BackupCommand::Create { backup, source, pool, freeze, facts } => {
-            find_pool(cluster, pool)?;
+            let is_backup = !find_pool_of_schedules(cluster, pool)?.schedules_snapshots();
             if let SnapshotSource::Vm(vm) = source
                 && facts.schedule.is_some()
                 && cluster.has_claims()
@@ -56,12 +56,20 @@ pub(super) fn execute(
             {
                 return Err(refused(claim.reason()));
             }
-            snapshot::create(cluster, changes, backup, *source, Some(pool), *freeze, facts.clone())
+            let request = snapshot::Request {
+                source: *source,
+                pool: is_backup.then_some(pool),
+                freeze: *freeze,
+                with_memory: false,
+                facts: facts.clone(),
+            };
+            snapshot::create(cluster, changes, backup, request)
         }
         BackupCommand::Verify { job, backup } => verify(cluster, changes, *job, backup),
         BackupCommand::RestoreDisks { job, backup, volume, host } => {
             find(cluster, backup)?;
-            let scope = Scope { volume: *volume, replaces_lost: true, host: *host };
+            let parts = volume.map_or(RestoredParts::Disks, |volume| RestoredParts::Only(vec![volume]));
+            let scope = Scope { parts: &parts, replaces_lost: true, host: *host };
             replace::restore(cluster, changes, *job, (&backup.project, &backup.name), backup.expect, scope)
         }
         BackupCommand::Recreate(recreation) => recreate::start(cluster, changes, recreation),
@@ -95,10 +103,10 @@ pub(super) fn execute(
     }
 }
 
-/// Finds a backup that is completely written.
+/// Finds a backup, or a snapshot of a schedule, that is completely written.
 pub(super) fn find(cluster: &Cluster, backup: &BackupRef) -> Result<Arc<Snapshot>, Rejection> {
     let found = snapshot::find_ready(cluster, &backup.project, &backup.name, backup.expect)?;
-    if found.meta.uid == backup.uid && found.is_backup() {
+    if found.meta.uid == backup.uid && (found.is_backup() || found.facts.schedule.is_some()) {
         Ok(Arc::clone(found))
     } else {
         Err(not_found("backup", &backup.name))
@@ -129,6 +137,11 @@ fn find_pool(cluster: &Cluster, name: &Name) -> Result<Pool, Rejection> {
     } else {
         Err(refused(format!("pool {name} stores no backups")))
     }
+}
+
+fn find_pool_of_schedules(cluster: &Cluster, name: &Name) -> Result<Pool, Rejection> {
+    let of_snapshots = cluster.pool(name).filter(|pool| pool.schedules_snapshots() && cluster.has_layers());
+    of_snapshots.cloned().map_or_else(|| find_pool(cluster, name), Ok)
 }
 
 fn pool_with_uid(cluster: &Cluster, uid: Uid) -> Result<Pool, Rejection> {
@@ -186,7 +199,7 @@ fn set_schedules(
     remove: &[Name],
 ) -> Result<Outcome, Rejection> {
     check_writable(cluster, Some(name))?;
-    let mut pool = find_pool(cluster, name)?;
+    let mut pool = find_pool_of_schedules(cluster, name)?;
     let before = pool.backups.schedules.clone();
     for schedule in remove {
         pool.backups.schedules.remove(schedule).ok_or_else(|| not_found("backup schedule", schedule))?;
@@ -211,7 +224,12 @@ fn verify(
     let found = find(cluster, backup)?;
     let needs = found.disks.iter().map(|disk| (&disk.file.pool, Bytes(0))).collect();
     let job = Job {
-        host: Some(copy::choose_upgraded_host(cluster, &needs, "verify backups in this pool")?),
+        host: Some(copy::choose_upgraded_host(
+            cluster,
+            &needs,
+            |found| found.machines.has_hardware_support(),
+            "verify backups in this pool",
+        )?),
         snapshot: Some(backup.name.clone()),
         ..job::new(cluster, uid, &backup.project, JobAction::Verify, format!("verify backup {}", backup.name))
     };

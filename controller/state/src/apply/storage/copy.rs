@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_model::host::{Host, Liveness};
+use berth_model::host::{Host, Inventory, Liveness};
 use berth_model::image::Sha256Digest;
 use berth_model::storage::{DiskCopy, DiskFile, Job, Pool, PoolKind};
 use berth_model::volume::Volume;
@@ -81,7 +81,11 @@ pub(super) fn plan(cluster: &Cluster, job: &mut Job, requests: Vec<CopyRequest>)
         let sum = needs.entry(&request.pool).or_default();
         *sum = sum.saturating_add(request.size);
     }
-    let host = choose_host(cluster, host, &needs)?;
+    let host = if sources().any(|file| file.layers.is_some()) {
+        choose_host_for_layers(cluster, host, &needs)?
+    } else {
+        choose_host(cluster, host, &needs)?
+    };
     job.host = Some(host);
     for (number, request) in requests.into_iter().enumerate() {
         let CopyRequest { source, source_volume, target_volume, pool: name, size, image } = request;
@@ -105,10 +109,11 @@ pub(super) fn plan(cluster: &Cluster, job: &mut Job, requests: Vec<CopyRequest>)
             size,
             image,
             is_created_on_use: false,
+            layers: None,
         };
         job.copies.push(DiskCopy { source, source_volume, target, target_volume });
     }
-    Ok(())
+    super::layers::plan(cluster, job, host)
 }
 
 fn find_working_host(cluster: &Cluster, uid: HostUid) -> Result<&Host, Rejection> {
@@ -164,18 +169,34 @@ pub(super) fn choose_host(
     hosts.iter().find_map(|host| check(host).ok()).map_or_else(|| check(first), Ok)
 }
 
-/// Like [`choose_host`], for a task that hosts of release 0.2 cannot read, and so never end.
+/// Like [`choose_host`], for a task that hosts of earlier releases cannot do.
 pub(super) fn choose_upgraded_host(
     cluster: &Cluster,
     needs: &BTreeMap<&Name, Bytes>,
+    is_able: fn(&Inventory) -> bool,
     task: &str,
 ) -> Result<HostUid, Rejection> {
     let best = choose_host(cluster, None, needs)?;
     let hosts = cluster.hosts.get(&best).into_iter().chain(cluster.hosts.values());
     hosts
-        .filter(|host| host.inventory.machines.has_hardware_support())
+        .filter(|host| is_able(&host.inventory))
         .find_map(|host| choose_host(cluster, Some(host.uid()), needs).ok())
         .ok_or_else(|| refused(format!("no host can {task}; upgrade berth-hostd")))
+}
+
+/// Like [`choose_host`], for a task that opens a disk with layers.
+pub(super) fn choose_host_for_layers(
+    cluster: &Cluster,
+    given: Option<HostUid>,
+    needs: &BTreeMap<&Name, Bytes>,
+) -> Result<HostUid, Rejection> {
+    const TASK: &str = "open disks with layers";
+    let Some(host) = given else { return choose_upgraded_host(cluster, needs, Inventory::has_release_0_4, TASK) };
+    let host = find_working_host(cluster, host)?;
+    if !host.inventory.has_release_0_4() {
+        return Err(refused(format!("host {} cannot {TASK}; upgrade berth-hostd", host.meta.name)));
+    }
+    choose_host(cluster, given, needs)
 }
 
 /// In a block pool: the smallest free LUN that is large enough.

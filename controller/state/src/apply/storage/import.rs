@@ -102,7 +102,12 @@ fn choose_host(cluster: &Cluster, request: &ImageImport, size: Bytes) -> Result<
     if matches!(request.checksum, None | Some(Checksum::Sha256(_) | Checksum::Sha512(_))) {
         copy::choose_host(cluster, None, &needs)
     } else {
-        copy::choose_upgraded_host(cluster, &needs, "verify other checksums than SHA-256 and SHA-512")
+        copy::choose_upgraded_host(
+            cluster,
+            &needs,
+            |found| found.machines.has_hardware_support(),
+            "verify other checksums than SHA-256 and SHA-512",
+        )
     }
 }
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use berth_model::host::{Eviction, Host};
-use berth_model::storage::{CopiedDisk, DiskFile, Job, JobAction, JobResult, Snapshot, VolumeRole};
+use berth_model::storage::{CopiedDisk, CopyOptions, DiskFile, Job, JobAction, JobResult, Snapshot, VolumeRole};
 use berth_model::vm::Vm;
 use berth_model::volume::Volume;
 use berth_model::{Bytes, HostUid, Meta, Name, Stamp, Uid, VmUid, VolumeUid};
 
-use super::{copy, derive_uid, not_found, refused};
+use super::{copy, derive_uid, layers, not_found, refused};
 use crate::claims::Operation;
 use crate::{Change, Cluster, Outcome, Rejection};
 
@@ -28,6 +28,7 @@ pub(super) fn new(cluster: &Cluster, uid: Uid, project: &Name, action: JobAction
         vm_host: None,
         snapshot: None,
         copies: Vec::new(),
+        options: CopyOptions::default(),
         is_cancelled: false,
         gave_way_to: String::new(),
         end: None,
@@ -106,7 +107,7 @@ fn find(cluster: &Cluster, uid: Uid) -> Result<Job, Rejection> {
     cluster.storage.jobs.get(&uid).map(|job| Job::clone(job)).ok_or_else(|| not_found("job", uid))
 }
 
-/// A job that copies ends only when its host has stopped, because only the host knows which file a guest uses.
+/// A job that copies or merges ends only when its host has stopped, because only the host knows which file a guest uses.
 pub(super) fn cancel(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
@@ -116,7 +117,7 @@ pub(super) fn cancel(
     let job = find(cluster, uid)?;
     if job.is_running() && !job.is_cancelled {
         let job = Job { is_cancelled: true, gave_way_to: gave_way_to.to_owned(), ..job };
-        if job.copies.is_empty() {
+        if job.copies.is_empty() && !job.is_merge() {
             fail(cluster, changes, job, "it was cancelled".into());
         } else {
             cluster.set_job(changes, uid, Some(job));
@@ -143,6 +144,11 @@ pub(super) fn finish(
             return Ok(Outcome::Job(uid));
         }
         (JobAction::Delete { .. }, JobResult::Done) => {
+            cluster.set_job(changes, uid, None);
+            return Ok(Outcome::Done);
+        }
+        (JobAction::Merge { removed, kept, .. }, JobResult::Copied { disks, .. }) => {
+            layers::finish_merge(cluster, changes, removed, &kept.iter().copied().zip(disks).collect());
             cluster.set_job(changes, uid, None);
             return Ok(Outcome::Done);
         }
@@ -191,6 +197,7 @@ pub(super) fn with_file(cluster: &Cluster, mut volume: Volume, file: &DiskFile) 
     volume.host = file.host;
     volume.storage.set_pool(&file.pool);
     volume.storage.file = Some(file.id);
+    volume.storage.tree = file.tree();
     volume.storage.device.clone_from(&file.device);
     volume.storage.is_standalone = file.image.is_none() || !has_overlays;
     volume
@@ -218,6 +225,9 @@ fn switch_volumes(cluster: &mut Cluster, changes: &mut Vec<Change>, job: &Job, d
             cluster.put_vm(changes, |_| vm);
         }
         if let Some(file) = old_file {
+            if job.action != JobAction::Restore {
+                layers::relocate_snapshots(cluster, changes, &file, &copy.target);
+            }
             delete_file(cluster, changes, &job.meta.project, file);
         }
     }
@@ -288,11 +298,14 @@ fn fail(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job, message: Str
                 cluster.set_snapshot(changes, key, None);
             }
         }
+        // Nobody waits for it, and the leader repeats it.
+        JobAction::Merge { .. } if !job.gave_way_to.is_empty() => return cluster.set_job(changes, job.meta.uid, None),
         JobAction::Move { .. } => super::roles::give_up_move(cluster, changes, &job),
         JobAction::Import { .. }
         | JobAction::Restore
         | JobAction::MoveVm
         | JobAction::Verify
+        | JobAction::Merge { .. }
         | JobAction::Delete { .. } => {}
     }
     // The host may have written a part of each target, and nothing else would ever remove it.

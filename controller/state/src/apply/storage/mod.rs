@@ -11,6 +11,8 @@ mod create;
 mod import;
 mod import_limits;
 mod job;
+mod layers;
+mod memory;
 mod pool;
 mod recreate;
 mod replace;
@@ -27,6 +29,7 @@ pub(super) use copy::check_growth;
 pub(super) use import::forget as forget_import;
 pub(super) use import_limits::check as check_import_limits;
 pub(super) use job::{abandon_host, delete_file, forget_host, forget_project, leave_host, remove_vm};
+pub(super) use layers::relocate_snapshots;
 pub(super) use roles::{bring_along, delete_former_boot_disks, keep_former_disk, record_boot_disk};
 
 use super::check_revision;
@@ -80,12 +83,21 @@ fn dispatch(cluster: &mut Cluster, changes: &mut Vec<Change>, command: &StorageC
         StorageCommand::MoveVm { job, vm, host, expect } => {
             replace::move_vm(cluster, changes, *job, *vm, *host, *expect)
         }
-        StorageCommand::CreateSnapshot { snapshot, source, pool, freeze } => {
-            snapshot::create(cluster, changes, snapshot, *source, pool.as_ref(), *freeze, BackupFacts::default())
+        StorageCommand::CreateSnapshot { snapshot, source, pool, freeze, with_memory } => {
+            let request = snapshot::Request {
+                source: *source,
+                pool: pool.as_ref(),
+                freeze: *freeze,
+                with_memory: *with_memory,
+                facts: BackupFacts::default(),
+            };
+            snapshot::create(cluster, changes, snapshot, request)
         }
-        StorageCommand::RestoreSnapshot { job, project, name, expect } => {
-            replace::restore(cluster, changes, *job, (project, name), *expect, replace::Scope::default())
+        StorageCommand::RestoreSnapshot { job, project, name, expect, parts } => {
+            let scope = replace::Scope { parts, replaces_lost: false, host: None };
+            replace::restore(cluster, changes, *job, (project, name), *expect, scope)
         }
+        StorageCommand::MergeLayers { job, tree } => layers::start_merge(cluster, changes, *job, *tree),
         StorageCommand::DeleteSnapshot { project, name, expect } => {
             snapshot::delete(cluster, changes, project, name, *expect)
         }

@@ -11,6 +11,7 @@ use super::copy::{self, CopyRequest};
 use super::{find_volume, job, not_found, pool, refused, snapshot};
 use crate::apply::power::check_confirmed_down;
 use crate::apply::vm::find_undeleted_vm;
+use crate::storage::RestoredParts;
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
 
 /// Moves a volume to the pool of a class, to a host, or both.
@@ -118,35 +119,43 @@ pub(super) fn move_vm(
     start(cluster, changes, job, requests)
 }
 
-/// What a restore from a backup may do beyond one from a snapshot.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Scope {
-    /// The only volume to restore.
-    pub(super) volume: Option<VolumeUid>,
+/// What a restore replaces, and where.
+#[derive(Clone, Copy)]
+pub(super) struct Scope<'a> {
+    pub(super) parts: &'a RestoredParts,
     /// Whether volumes of a lost host get their new files on another one.
     pub(super) replaces_lost: bool,
     /// Where they do, unless other volumes decide it.
     pub(super) host: Option<HostUid>,
 }
 
-/// Gives all volumes of a snapshot its data, in the pools where they are now and with their present sizes.
+/// Gives volumes of a snapshot its data, in the pools where they are now and with their present sizes.
 pub(super) fn restore(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
     job: Uid,
     (project, name): (&Name, &Name),
     expect: Precondition,
-    scope: Scope,
+    scope: Scope<'_>,
 ) -> Result<Outcome, Rejection> {
     let snapshot = snapshot::find_ready(cluster, project, name, expect)?;
     let mut job = job::new(cluster, job, project, JobAction::Restore, format!("restore {name}"));
     job.snapshot = Some(name.clone());
     let mut requests = Vec::new();
-    for disk in snapshot.disks.iter().filter(|disk| scope.volume.is_none_or(|volume| volume == disk.volume)) {
+    let is_chosen = |volume| match scope.parts {
+        RestoredParts::Disks | RestoredParts::DisksAndMemory => true,
+        RestoredParts::Only(volumes) => volumes.contains(&volume),
+    };
+    for disk in snapshot.disks.iter().filter(|disk| is_chosen(disk.volume)) {
         // The snapshot may be an overlay on the image of the volume, and its data must fit.
         let is_same = |volume: &Volume| volume.spec.source == disk.spec.source && volume.spec.size >= disk.spec.size;
         let mut volume = cluster.volume(disk.volume).filter(|volume| is_same(volume)).ok_or_else(|| {
-            refused(format!("volume {} no longer exists as it was; create a new VM or volume from {name}", disk.name))
+            // The text is stored, and so is that of earlier releases below their cluster version.
+            let other = if cluster.has_layers() { ", or name the other volumes" } else { "" };
+            refused(format!(
+                "volume {} no longer exists as it was; create a new VM or volume from {name}{other}",
+                disk.name
+            ))
         })?;
         // Whatever still writes on that host has only the old file.
         if scope.replaces_lost && cluster.is_volume_lost(&volume) {
@@ -168,6 +177,10 @@ pub(super) fn restore(
     job.host = job.host.or_else(|| scope.host.filter(|_| job.vm_host.is_none()));
     if let Some(vm) = job.vm.and_then(|vm| cluster.vms.get(&vm)) {
         check_stays_down(cluster, vm, "restored")?;
+    }
+    if *scope.parts == RestoredParts::DisksAndMemory {
+        super::memory::check_restoring(cluster, snapshot)?;
+        job.options.with_memory = true;
     }
     start(cluster, changes, job, requests)
 }

@@ -71,7 +71,7 @@ fn replace_boot_disk(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm, 
     let mut new = Volume { host: None, ..old.clone() };
     // Another name, because the VM may return to the host of the old file.
     new.storage.file = Some(derive_uid(vm.meta.uid, &format!("boot disk after {}", cluster.revision), 0));
-    (new.storage.provenance, new.storage.is_standalone) = (None, false);
+    (new.storage.provenance, new.storage.is_standalone, new.storage.tree) = (None, false, None);
     new.meta.created_at = cluster.last_entry_time;
     cluster.put_volume(changes, new);
     keep_former_disk(cluster, changes, vm, old);

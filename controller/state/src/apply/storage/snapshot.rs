@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_model::storage::{BackupFacts, Job, JobAction, PoolKind, Snapshot, SnapshotDisk, SnapshotVm};
+use berth_model::storage::{BackupFacts, CopyOptions, Job, JobAction, PoolKind, Snapshot, SnapshotDisk, SnapshotVm};
 use berth_model::vm::VmSpec;
-use berth_model::{Millis, Name, Uid, VolumeUid};
+use berth_model::{Bytes, Millis, Name, Uid, VolumeUid};
 
 use super::copy::{self, CopyRequest};
-use super::{backup, check_revision, find_volume, job, not_found, pool, refused};
+use super::{backup, check_revision, find_volume, job, memory, not_found, pool, refused};
 use crate::apply::vm::find_undeleted_vm;
 use crate::storage::{NewObject, SnapshotSource};
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
@@ -45,15 +45,22 @@ pub(super) fn check_unused(cluster: &Cluster, project: &Name, name: &Name) -> Re
     }
 }
 
+pub(super) struct Request<'a> {
+    pub(super) source: SnapshotSource,
+    /// None: that of each disk.
+    pub(super) pool: Option<&'a Name>,
+    pub(super) freeze: Millis,
+    pub(super) with_memory: bool,
+    pub(super) facts: BackupFacts,
+}
+
 pub(super) fn create(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
     new: &NewObject,
-    source: SnapshotSource,
-    target: Option<&Name>,
-    freeze: Millis,
-    facts: BackupFacts,
+    request: Request<'_>,
 ) -> Result<Outcome, Rejection> {
+    let Request { source, pool: target, freeze, with_memory, facts } = request;
     if cluster.snapshot(&new.project, &new.name).is_some() {
         return Err(Rejection::NameTaken { kind: "snapshot or backup".into(), name: new.name.to_string() });
     }
@@ -64,7 +71,7 @@ pub(super) fn create(
             let uids = [VolumeUid(uid.0)].into_iter().chain(vm.spec.disks.iter().map(|disk| disk.volume)).collect();
             // User data is sealed for the UID of its VM, and a copy here would be missed when the sealing key is replaced.
             let spec = VmSpec { user_data: None, ..vm.spec.clone() };
-            (Some(SnapshotVm { uid, name: vm.meta.name.clone(), spec }), uids)
+            (Some(SnapshotVm { uid, name: vm.meta.name.clone(), spec, has_memory: with_memory }), uids)
         }
     };
     backup::check_writable(cluster, target)?;
@@ -72,6 +79,7 @@ pub(super) fn create(
     let description = format!("create {} {}", if is_backup { "backup" } else { "snapshot" }, new.name);
     let mut job = job::new(cluster, new.uid, &new.project, JobAction::Snapshot { freeze }, description);
     job.snapshot = Some(new.name.clone());
+    job.options = CopyOptions { with_memory, is_quick: target.is_none() && cluster.has_layers() };
     let (mut volumes, mut requests) = (Vec::new(), Vec::new());
     for uid in uids {
         let volume = find_volume(cluster, uid, Precondition::default())?;
@@ -86,11 +94,19 @@ pub(super) fn create(
         volumes.push(volume);
     }
     copy::plan(cluster, &mut job, requests)?;
+    let memory = if with_memory { memory::check_saving(cluster, &job, source)? } else { Bytes(0) };
+    // Before the host begins, because the disk may keep a new layer even if the job fails.
+    for (volume, copy) in volumes.iter_mut().zip(&job.copies) {
+        if volume.storage.tree.is_none() && copy.target.layers.is_some() {
+            volume.storage.tree = copy.target.tree();
+            cluster.put_volume(changes, volume.clone());
+        }
+    }
     let disks = volumes.into_iter().zip(&job.copies).map(|(volume, copy)| SnapshotDisk {
         volume: volume.uid(),
-        name: volume.meta.name,
         // The most that it can take is booked until the host reports the real size.
-        stored: volume.spec.size,
+        stored: volume.spec.size.saturating_add(if volume.is_boot_disk() { memory } else { Bytes(0) }),
+        name: volume.meta.name,
         spec: volume.spec,
         file: copy.target.clone(),
         provenance: None,

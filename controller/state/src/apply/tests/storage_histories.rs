@@ -13,7 +13,7 @@ use berth_model::{Bytes, Name, Stamp, Uid, VolumeUid};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::storage::{BootContent, BootDisk, NewObject, SnapshotSource, StorageCommand, VolumeContent};
+use crate::storage::{BootContent, BootDisk, NewObject, RestoredParts, SnapshotSource, StorageCommand, VolumeContent};
 use crate::testing::storage::{create_snapshot, create_volume_in, finish_job, move_volume, new_object};
 use crate::testing::{World, delete_vm_command, report_host_command};
 use crate::{Body, Cluster, Precondition, record};
@@ -67,7 +67,14 @@ pub(super) fn command(world: &World, serial: u32, kind: u8, a: usize, b: usize) 
         19 | 20 => StorageCommand::MoveVm { job, vm: vm?.uid(), host, expect: ANY }.into(),
         21 => create_snapshot(&object_name, SnapshotSource::Vm(vm?.uid()), (b < 128).then_some("vault")),
         22 => create_snapshot(&object_name, SnapshotSource::Volume(any_disk?), (b < 128).then_some(pool)),
-        23 => StorageCommand::RestoreSnapshot { job, project, name: snapshot?.meta.name.clone(), expect: ANY }.into(),
+        23 => StorageCommand::RestoreSnapshot {
+            job,
+            project,
+            name: snapshot?.meta.name.clone(),
+            expect: ANY,
+            parts: RestoredParts::Disks,
+        }
+        .into(),
         24 => StorageCommand::DeleteSnapshot { project, name: snapshot?.meta.name.clone(), expect: ANY }.into(),
         25 => StorageCommand::ProtectVolume { volume: any_disk?, is_protected: b < 128, expect: ANY }.into(),
         26 => Body::UpdateVolume {

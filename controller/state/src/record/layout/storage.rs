@@ -32,7 +32,7 @@ stored_enum! {
         Unavailable { reason: String },
     }
     ImageInPool = model::storage::ImageInPool { Stored, Failed { reason: String }, Unsupported }
-    CopyMethod = model::storage::CopyMethod { Blank, Overlay, Reflink, FullCopy, Incremental }
+    CopyMethod = model::storage::CopyMethod { Blank, Overlay, Reflink, FullCopy, Incremental, #[since(4)] Layer }
     ImageSource = model::storage::ImageSource {
         Urls(urls: Vec<String>), Registry(reference: String), Upload { size: Bytes },
     }
@@ -54,6 +54,7 @@ stored_enum! {
         MoveVm,
         Delete { file: DiskFile },
         #[since(3)] Verify,
+        #[since(4)] Merge { removed: Vec<DiskFile>, kept: Vec<Uid>, volume: Option<VolumeUid> },
     }
     JobResult = model::storage::JobResult {
         Done,
@@ -66,6 +67,7 @@ stored_enum! {
         Spec, Volume(volume: VolumeUid), Snapshot { name: Name, volume: VolumeUid },
     }
     BootContent = crate::storage::BootContent { Image, Volume(volume: VolumeUid), Vm(vm: VmUid), Snapshot(name: Name) }
+    RestoredParts = crate::storage::RestoredParts { Disks, DisksAndMemory, Only(volumes: Vec<VolumeUid>) }
     SnapshotSource = crate::storage::SnapshotSource { Volume(volume: VolumeUid), Vm(vm: VmUid) }
     StorageCommand = crate::storage::StorageCommand {
         CreatePool { pool: NewObject, spec: PoolSpec },
@@ -81,8 +83,14 @@ stored_enum! {
         ProtectVolume { volume: VolumeUid, is_protected: bool, expect: Precondition },
         MoveVolume { job: Uid, volume: VolumeUid, class: Option<Name>, host: Option<HostUid>, expect: Precondition },
         MoveVm { job: Uid, vm: VmUid, host: HostUid, expect: Precondition },
-        CreateSnapshot { snapshot: NewObject, source: SnapshotSource, pool: Option<Name>, freeze: Millis },
-        RestoreSnapshot { job: Uid, project: Name, name: Name, expect: Precondition },
+        CreateSnapshot {
+            snapshot: NewObject, source: SnapshotSource, pool: Option<Name>, freeze: Millis;
+            #[tag(1672, since = 4)] with_memory: bool,
+        },
+        RestoreSnapshot {
+            job: Uid, project: Name, name: Name, expect: Precondition;
+            #[tag(1673, since = 4)] parts: RestoredParts,
+        },
         DeleteSnapshot { project: Name, name: Name, expect: Precondition },
         CancelJob { job: Uid },
         FinishJob { job: Uid, host: HostUid, result: JobResult },
@@ -92,6 +100,7 @@ stored_enum! {
         #[since(3)] SetMonitors { name: Name, monitors: Vec<String>, expect: Precondition },
         #[since(4)] NotePoolImages { pool: Uid, images: Vec<(Sha256Digest, Option<ImageInPool>)> },
         #[since(4)] GiveWay { job: Uid, to: String },
+        #[since(4)] MergeLayers { job: Uid, tree: Uid },
     }
 }
 
@@ -125,8 +134,11 @@ stored_struct! {
         series: Option<VolumeUid>,
         size: Bytes,
         image: Option<Sha256Digest>,
-        is_created_on_use: bool,
+        is_created_on_use: bool;
+        #[tag(1674, since = 4)] layers: Option<InTree>,
     }
+    InTree = model::storage::InTree { tree: Uid, is_snapshot: bool }
+    CopyOptions = model::storage::CopyOptions { with_memory: bool, is_quick: bool }
     Provenance = model::storage::Provenance { method: CopyMethod, reason: String }
     VolumeStorage = model::storage::VolumeStorage {
         pool: Option<Name>,
@@ -138,6 +150,7 @@ stored_struct! {
         is_retained: bool,
         next_host: Option<HostUid>;
         #[tag(1621, since = 4)] role: VolumeRole,
+        #[tag(1675, since = 4)] tree: Option<Uid>,
     }
     ImageImport = model::storage::ImageImport {
         source: ImageSource, checksum: Option<Checksum>, secret: Option<SecretRef>,
@@ -145,7 +158,10 @@ stored_struct! {
     ImportedImage = model::storage::ImportedImage {
         spec: ImageSpec, source_sha256: Sha256Digest, source_size: Bytes, source_format: String,
     }
-    SnapshotVm = model::storage::SnapshotVm { uid: VmUid, name: Name, spec: VmSpec }
+    SnapshotVm = model::storage::SnapshotVm {
+        uid: VmUid, name: Name, spec: VmSpec;
+        #[tag(1676, since = 4)] has_memory: bool,
+    }
     SnapshotDisk = model::storage::SnapshotDisk {
         volume: VolumeUid, name: Name, spec: VolumeSpec, file: DiskFile, stored: Bytes, provenance: Option<Provenance>,
     }
@@ -165,6 +181,7 @@ stored_struct! {
         is_cancelled: bool,
         end: Option<(Timestamp, JobResult)>;
         #[tag(1623, since = 4)] gave_way_to: String,
+        #[tag(1677, since = 4)] options: CopyOptions,
     }
     NewObject = crate::storage::NewObject {
         uid: Uid, project: Name, name: Name, labels: BTreeMap<String, String>, annotations: BTreeMap<String, String>,
@@ -178,7 +195,8 @@ stored_struct! {
         id: Uid,
         device: Option<String>,
         is_standalone: bool,
-        provenance: Option<Provenance>,
+        provenance: Option<Provenance>;
+        #[tag(1678, since = 4)] tree: Option<Uid>,
     }
     // Where it is stored follows the frozen bytes: see `VolumeWithStorage`.
     #[omit(storage)]

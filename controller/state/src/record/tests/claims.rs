@@ -2,7 +2,7 @@
 
 use berth_model::Uid;
 use berth_model::host::CordonOwner;
-use berth_model::storage::Job;
+use berth_model::storage::{CopyOptions, Job};
 use berth_model::testing::{self, MachineShape, NOW, operator_actor, vm_uid};
 
 use super::assert_golden;
@@ -19,7 +19,7 @@ fn job_that_gave_way() -> Job {
     let mut world = World::with_pools();
     world.apply_ok(create_volume_in(1, "nfs", VolumeContent::Spec));
     world.apply_ok(create_snapshot("s", SnapshotSource::Volume(testing::volume_uid(1)), None));
-    Job { copies: Vec::new(), gave_way_to: "drain".into(), ..world.job("s").clone() }
+    Job { copies: Vec::new(), options: CopyOptions::default(), gave_way_to: "drain".into(), ..world.job("s").clone() }
 }
 
 #[test]

@@ -15,7 +15,9 @@ use crate::kinds::{ObjectKind, StoredObject};
 use crate::record::{
     decode_batch, decode_command_answers, decode_snapshot, encode_batch, encode_command_answers, encode_snapshot,
 };
-use crate::storage::{BootContent, BootDisk, PresentDisk, SnapshotSource, StorageCommand, VolumeContent};
+use crate::storage::{
+    BootContent, BootDisk, PresentDisk, RestoredParts, SnapshotSource, StorageCommand, VolumeContent,
+};
 use crate::testing::World;
 use crate::testing::storage::{create_snapshot, create_volume_in, move_volume, new_object};
 use crate::{Batch, Body, Command, CommandAnswer, Outcome, Precondition, Rejection};
@@ -105,7 +107,13 @@ fn every_command() -> Vec<Body> {
         StorageCommand::ProtectVolume { volume, is_protected: true, expect },
         StorageCommand::MoveVolume { job, volume, class: Some(name("small")), host: Some(host), expect },
         StorageCommand::MoveVm { job, vm, host, expect },
-        StorageCommand::RestoreSnapshot { job, project: project.clone(), name: name("s"), expect },
+        StorageCommand::RestoreSnapshot {
+            job,
+            project: project.clone(),
+            name: name("s"),
+            expect,
+            parts: RestoredParts::Disks,
+        },
         StorageCommand::DeleteSnapshot { project, name: name("s"), expect },
         StorageCommand::CancelJob { job },
     ];
@@ -129,7 +137,8 @@ fn world_with_all_jobs() -> World {
         create_volume_in(2, "san", VolumeContent::Spec),
         move_volume("move", volume_uid(2), "fast"),
         create_snapshot("backup", SnapshotSource::Vm(vm), Some("vault")),
-        StorageCommand::RestoreSnapshot { job, project, name: name("backup"), expect }.into(),
+        StorageCommand::RestoreSnapshot { job, project, name: name("backup"), expect, parts: RestoredParts::Disks }
+            .into(),
         StorageCommand::ProtectVolume { volume: VolumeUid(vm.0), is_protected: true, expect }.into(),
         StorageCommand::MoveVm { job: new_object("move-vm").uid, vm, host: host_uid(2), expect }.into(),
     ] {
@@ -207,6 +216,7 @@ fn cluster_version_3_golden_bytes() {
         device: Some("lun".into()),
         is_standalone: true,
         provenance: Some(Provenance { method: CopyMethod::FullCopy, reason: "why".into() }),
+        tree: None,
     };
     let bodies = [note, StorageCommand::AdoptDisks { disks: vec![disk] }.into()];
     assert!(bodies.iter().all(|body| body.required_cluster_version() == 3));

@@ -30,7 +30,7 @@ impl Site {
 
     /// None of this may interrupt the guest. `prefix` makes new names.
     async fn work_beside_guest(&self, name: &str, prefix: &str, rng: &mut Rng) {
-        let lines = match rng.within(0..10) {
+        let lines = match rng.within(0..14) {
             // It stays in the queue if the VM must share its host with another.
             0..3 => vec![format!("vm migrate {name} --wait-timeout 30s")],
             3..5 => vec![format!("backup create {prefix}-{name} --vm {name} {WAIT}")],
@@ -48,6 +48,16 @@ impl Site {
             ],
             7 => vec![format!("volume resize {name} {}MiB", 16 + self.checked_backups.borrow().len() / 4)],
             8 => vec![format!("volume move files --class {} {WAIT}", rng.pick(&["local", "shared"]))],
+            // These stay over migrations, moves and failovers, and go in any order.
+            9..12 => {
+                let (kept, memory) =
+                    (format!("kept{}-{name}", rng.within(0..3)), if rng.chance(20) { " --with-memory" } else { "" });
+                vec![
+                    format!("snapshot delete {kept} --yes"),
+                    format!("snapshot create {kept} --vm {name} {WAIT}{memory}"),
+                ]
+            }
+            12 => vec![format!("volume resize vm/{name} {}MiB", 64 + self.checked_backups.borrow().len() / 4)],
             _ => vec![format!("vm update {name} --label seen-by={prefix}")],
         };
         for line in lines {
@@ -71,7 +81,7 @@ impl Site {
                     let target = if rng.chance(30) { format!("--selector app={name}") } else { name.into() };
                     self.attempt(&format!("vm stop {target} {WAIT}{force}")).await;
                     if action == "restore" {
-                        self.restore(guest).await;
+                        self.restore(guest, if rng.chance(50) { "backup" } else { "snapshot" }).await;
                     }
                     pause(rng, 0..30).await;
                     self.start(&target, rng).await;
@@ -95,14 +105,17 @@ impl Site {
         }
     }
 
-    async fn restore(&self, guest: &Guest) {
-        let mut backups = self.list("backup").await;
+    async fn restore(&self, guest: &Guest, kind: &str) {
+        let mut backups = self.list(kind).await;
         backups.retain(|backup| {
             text(&backup["metadata"]["name"]).contains(guest.name) && backup["status"]["ready"] == true
         });
         let Some(backup) = backups.iter().max_by_key(|backup| created_at(backup)) else { return };
 
-        let output = self.attempt(&format!("backup restore {} --yes {WAIT}", text(&backup["metadata"]["name"]))).await;
+        // A guest that continued would number its records again, which the journal takes for a loss.
+        let boot = if kind == "snapshot" { " --without-memory" } else { "" };
+        let output =
+            self.attempt(&format!("{kind} restore {} --yes {WAIT}{boot}", text(&backup["metadata"]["name"]))).await;
         // A job that was accepted may succeed after the command has given up.
         if output.error_code().is_none_or(|code| !code.starts_with("BE-2")) {
             guest.undo(created_at(backup)..Timestamp::now());

@@ -147,7 +147,8 @@ async fn run_jobs(killer: &Killer<'_>, url: &str, place: Place) {
         .await;
 
     killer.complete("volume create live-clone --from-volume data", "volume show live-clone").await;
-    killer.complete("snapshot create live --volume data", "snapshot show live").await;
+    // With a pool, a snapshot is a copy. Layers have tests of their own.
+    killer.complete(&format!("snapshot create live --volume data --pool {class}"), "snapshot show live").await;
     killer.complete("backup create full --volume data", "backup show full").await;
     killer.complete("backup create next --volume data", "backup show next").await;
     if place == Place::Ceph {
@@ -164,8 +165,8 @@ async fn run_jobs(killer: &Killer<'_>, url: &str, place: Place) {
     killer
         .complete(&format!("volume create restored --from-snapshot next --class {class}"), "volume show restored")
         .await;
-    for volume in ["data", "live-clone", "restored"] {
-        killer.complete(&format!("snapshot create {volume} --volume {volume}"), "").await;
+    for (volume, pool) in [("data", "shared"), ("live-clone", "local"), ("restored", class)] {
+        killer.complete(&format!("snapshot create {volume} --volume {volume} --pool {pool}"), "").await;
     }
     for (name, is_final) in [
         ("data", true),

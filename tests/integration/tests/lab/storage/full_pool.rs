@@ -55,7 +55,7 @@ async fn guest_pauses_while_its_pool_is_full() {
     wait_until_no_job_runs(world).await;
     fill(70 << 10);
     wait_for_free_space(world, 50..80).await;
-    assert_refused(world, "snapshot create first --volume data", "BE-6040", "is full").await;
+    assert_refused(world, "snapshot create first --volume data --pool small", "BE-6040", "is full").await;
     try_berth(world, "snapshot show first").await.assert_failed(1, "BE-2002");
     wait_until_no_job_runs(world).await;
     assert_eq!(on_host("ls -A small/images | wc -l; ls small/pool | wc -l"), "1\n1");
@@ -79,7 +79,7 @@ async fn guest_pauses_while_its_pool_is_full() {
 
     wait_for_output(world, "vm list", "Running").await;
     wait_for_free_space(world, 100..400).await;
-    berth(world, "snapshot create first --volume data").await;
+    berth(world, "snapshot create first --volume data --pool small").await;
     berth(world, &upload("other", &other)).await;
     assert_eq!(file_names(&dir.join("volumes"), ".qcow2").len(), 1, "only the boot disk is in the built-in pool");
 }

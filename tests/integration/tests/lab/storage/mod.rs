@@ -5,6 +5,7 @@ mod crashes;
 mod disaster;
 mod full_pool;
 pub(crate) mod guest;
+mod layers;
 mod lost_disk;
 mod one_writer;
 mod ova;

@@ -11,7 +11,7 @@ use berth_model::placement::Selector;
 use berth_model::vm::Vm;
 use berth_model::{Bytes, Name, Uid};
 use berth_rng::Rng;
-use berth_state::storage::StorageCommand;
+use berth_state::storage::{RestoredParts, StorageCommand};
 use berth_state::{Body, Cluster, Precondition};
 
 use super::Operation;
@@ -55,7 +55,14 @@ impl StorageOperation {
             Self::CreateSnapshot(request) => admit::create_snapshot(view, request, random)?,
             Self::RestoreSnapshot(name) => {
                 let job = Uid::from_bits(random);
-                StorageCommand::RestoreSnapshot { job, project, name: name.clone(), expect }.into()
+                StorageCommand::RestoreSnapshot {
+                    job,
+                    project,
+                    name: name.clone(),
+                    expect,
+                    parts: RestoredParts::Disks,
+                }
+                .into()
             }
             Self::DeleteSnapshot(name) => StorageCommand::DeleteSnapshot { project, name: name.clone(), expect }.into(),
             Self::CancelJob(job) => StorageCommand::CancelJob { job: *job }.into(),

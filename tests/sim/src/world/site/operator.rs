@@ -129,7 +129,13 @@ impl World {
                     rng.try_pick(&names)?.meta.name.clone(),
                 )));
             }
-            91..94 => Body::RenameVm { vm: vm.uid(), name: format!("vm-{uid}").parse().ok()?, expect: ANY },
+            91..93 => {
+                let names: Vec<_> = state.storage.snapshots.values().filter(|snapshot| !snapshot.is_backup()).collect();
+                return Some(Operation::Storage(StorageOperation::DeleteSnapshot(
+                    rng.try_pick(&names)?.meta.name.clone(),
+                )));
+            }
+            93 => Body::RenameVm { vm: vm.uid(), name: format!("vm-{uid}").parse().ok()?, expect: ANY },
             94..97 => {
                 let disk_size = vm.spec.disk_size.saturating_add(Bytes::mib(1));
                 Body::SetSpec { vm: vm.uid(), spec: Box::new(VmSpec { disk_size, ..vm.spec.clone() }), expect: ANY }

@@ -161,7 +161,7 @@ impl World {
 
     fn find_damage(&self, check: &BackupCheck) -> BTreeMap<Uid, String> {
         let is_damaged = |id: &&Uid| {
-            let key = FileKey { host: None, pool: check.pool.name.clone(), id: **id };
+            let key = FileKey { host: None, pool: check.pool.name.clone(), id: **id, sealed_in: None };
             self.storage.files.get(&key).is_some_and(|file| file.is_damaged)
         };
         check.backups.iter().filter(is_damaged).map(|id| (*id, "a chunk is missing".to_owned())).collect()
@@ -188,6 +188,7 @@ impl World {
                     is_standalone: false,
                     provenance: Some(provenance()),
                     owner: Some(owner),
+                    tree: self.storage.trees.key_of(key).map(|tree| tree.id),
                 }));
             }
         }

@@ -18,7 +18,7 @@ use super::FileKey;
 use crate::tally::EventGroup;
 use crate::world::World;
 
-const ONE_WRITER: &str = "one writer for each disk";
+pub(super) const ONE_WRITER: &str = "one writer for each disk";
 const NO_DATA_LOST: &str = "no acknowledged data is lost";
 
 /// The last write that a disk got; the default is a disk without any.
@@ -95,7 +95,7 @@ impl World {
             Some(uid) => Some(*self.host_by_uid.get(&uid)?),
             None => None,
         };
-        Some(FileKey { host, pool: file.pool.clone(), id: file.id })
+        Some(FileKey::of_file(file, host))
     }
 
     fn content_of(&self, file: &DiskFile) -> Option<Content> {
@@ -247,6 +247,6 @@ fn job_kind(job: &Job) -> &'static str {
         JobAction::Move { .. } => "volume moved",
         JobAction::MoveVm => "VM moved",
         JobAction::Verify => "backup verified",
-        JobAction::Import { .. } | JobAction::Delete { .. } => "other job",
+        JobAction::Import { .. } | JobAction::Delete { .. } | JobAction::Merge { .. } => "other job",
     }
 }

@@ -22,6 +22,7 @@ impl World {
     /// The target gets what the local disks of the source contain now, and opens all disks for later.
     pub(in crate::world) fn copy_disks(&mut self, source: usize, target: usize, vm: VmUid, arrival: &Arrival) {
         let Some(on_source) = self.storage.open_disks.get(&(source, vm)) else { return };
+        let mut carried = Vec::new();
         let on_target = self.storage.released_disks.entry((target, vm)).or_default();
         for (volume, disk) in on_source {
             let file = file_on_target(target, arrival, *volume);
@@ -29,7 +30,14 @@ impl World {
             if let Some(copy) = self.storage.files.get_mut(&file).filter(|_| arrival.local_disks.contains(volume)) {
                 copy.content = content.unwrap_or_default();
             }
+            let has_tree = arrival.locations.get(volume).is_some_and(|location| location.file.layers.is_some());
+            if has_tree && arrival.local_disks.contains(volume) && self.storage.files.contains_key(&file) {
+                carried.push((disk.file.clone(), file.clone()));
+            }
             on_target.insert(*volume, OpenDisk { file, is_read_only: disk.is_read_only });
+        }
+        for (from, to) in carried {
+            self.copy_tree(&from, &to);
         }
     }
 

@@ -8,8 +8,8 @@ use berth_control::leader::Reply;
 use berth_control::ports::CallError;
 use berth_host::agent::Agent;
 use berth_model::storage::{
-    CopiedDisk, CopyMethod, CopyMode, CopyTask, JobResult, Progress, Provenance, SnapshotConsistency, Task, TaskStatus,
-    Work,
+    CopiedDisk, CopyMethod, CopyMode, CopyTask, DiskLocation, JobResult, Progress, Provenance, SnapshotConsistency,
+    Task, TaskStatus, Work,
 };
 use berth_model::{Bytes, Uid, VmUid};
 
@@ -58,13 +58,13 @@ impl SimTask {
 }
 
 /// How an attempt ends.
-enum Attempt {
+pub(super) enum Attempt {
     Ended(JobResult),
     /// The next one follows after so many milliseconds.
     Continues(u64),
 }
 
-fn failed(message: &str) -> Attempt {
+pub(super) fn failed(message: &str) -> Attempt {
     Attempt::Ended(JobResult::Failed { message: message.into() })
 }
 
@@ -139,7 +139,11 @@ impl World {
         let attempt = match &task.work {
             Work::Copy { vm, mode, copies } if running.is_empty() => self.start_copies(host, &task, *vm, *mode, copies),
             Work::Copy { vm, mode, copies } => self.end_copies(host, &task, (*vm, *mode), copies, &running),
-            Work::Delete(location) => self.delete_file(host, &FileKey::of(location, host)),
+            Work::Delete(location) => self.delete_file(host, location),
+            Work::Merge(merge) if !task.is_cancelled && !self.has_vm(host, &task, merge.vm) => {
+                Attempt::Continues(RETRY_DELAY)
+            }
+            Work::Merge(merge) => self.merge_layers(host, merge, task.is_cancelled),
             Work::PoolImages { pool, work } => Attempt::Ended(self.work_on_pool_images(host, &pool.name, work)),
             Work::SaveFirmware { .. } if self.is_unlucky(host) => failed("libvirt does not answer"),
             Work::FetchImage { digest, from } => {
@@ -173,13 +177,23 @@ impl World {
             && self.side_rng.chance(if self.hosts[host].failing_step_faults > 0 { 40 } else { 5 })
     }
 
-    fn delete_file(&mut self, host: usize, file: &FileKey) -> Attempt {
+    fn delete_file(&mut self, host: usize, location: &DiskLocation) -> Attempt {
+        let file = &FileKey::of(location, host);
         if !self.can_reach(host, file) || self.is_unlucky(host) {
             self.checker.count_event(EventGroup::Storage, "removal failed");
             return failed("the pool does not answer");
         }
         self.remove_file(file);
+        self.remove_snapshots_of_tree(host, location);
         Attempt::Ended(JobResult::Done)
+    }
+
+    /// Whether the agent leaves the disks of this VM to the task.
+    fn has_vm(&self, host: usize, task: &Task, vm: Option<VmUid>) -> bool {
+        vm.is_none_or(|vm| {
+            let jobs = self.hosts[host].agent.as_ref().map(Agent::storage_jobs).unwrap_or_default();
+            jobs.get(&vm) == Some(&task.id) && self.hosts[host].machine.is_reachable()
+        })
     }
 
     fn start_copies(
@@ -203,11 +217,7 @@ impl World {
         if task.is_cancelled {
             return failed("it was cancelled");
         }
-        let has_vm = |vm| {
-            let jobs = self.hosts[host].agent.as_ref().map(Agent::storage_jobs).unwrap_or_default();
-            jobs.get(&vm) == Some(&task.id) && self.hosts[host].machine.is_reachable()
-        };
-        if !vm.is_none_or(has_vm) {
+        if !self.has_vm(host, task, vm) {
             self.checker.count_event(EventGroup::Storage, "task waits for VM");
             return Attempt::Continues(RETRY_DELAY);
         }
@@ -276,7 +286,14 @@ impl World {
         let has_guest_stopped = mirrored().any(|source| self.storage.users_of(source).next().is_none());
         // The leader has the target of a job removed that it has given up.
         let is_target_gone = running.iter().any(|copy| !self.storage.files.contains_key(&copy.target));
-        let has_failed = task.is_cancelled || is_target_gone || self.is_unlucky(host);
+        let has_failed = task.is_cancelled
+            || is_target_gone
+            || self.is_unlucky(host)
+            || !has_guest_stopped
+                && copies
+                    .iter()
+                    .zip(running)
+                    .any(|(copy, running)| self.add_to_tree(copy, running.source.as_ref(), &running.target).is_err());
         if has_failed || has_guest_stopped {
             for copy in running {
                 self.remove_file(&copy.target);
