@@ -52,6 +52,8 @@ package   help2man                    help2man
 soak      bindfs                      bindfs
 soak      bird2                       bird
 soak      frr                         vtysh
+soak      guestfish                   guestfish
+soak      libguestfs-xfs              /usr/lib/*/guestfs/supermin.d/*packages-xfs
 soak      jq                          jq
 soak      ipmitool                    ipmitool
 soak      openipmi                    ipmi_sim

@@ -61,6 +61,7 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("backup schedule list", ""),
     ("backup show x1", ""),
     ("backup status", ""),
+    ("backup files x1", ""),
     ("backup verify x1 --no-wait", ""),
     ("budget create x1 -l x1 --min-available 1", ""),
     ("budget list", ""),
@@ -208,6 +209,8 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("volume move x1 --class x1 --no-wait", ""),
     ("volume protect x1", ""),
     ("volume unprotect x1", ""),
+    ("volume exclude x1", ""),
+    ("volume include x1", ""),
     ("volume resize x1 1GiB", ""),
     ("volume show x1", ""),
 ];

@@ -48,4 +48,6 @@ pub enum Command {
     Ceph,
     /// Move other work off the dedicated threads of VMs; systemd starts it when the daemon asks for that
     Isolate,
+    /// Read a backup for a guest or for libguestfs; systemd starts it when it is needed
+    ReadBackup,
 }

@@ -47,6 +47,7 @@ fn main() -> ExitCode {
         Some(Command::Keeper) => keep(&arguments),
         Some(Command::RunUpdate(update)) => report(update.run("berth-hostd.service")),
         Some(Command::Ceph) => help_with_ceph(&arguments),
+        Some(Command::ReadBackup) => report(berth_hostd::storage::reader::run().map(|()| String::new())),
         Some(Command::Isolate) => report(helper::run(&arguments.config).map(|()| String::new())),
         None => {
             berth_hostsys::memory::configure_allocator();

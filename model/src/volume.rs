@@ -62,6 +62,12 @@ pub struct Volume {
 impl Volume {
     /// Label that protects a volume against deletion.
     pub const DELETE_PROTECTION_LABEL: &str = "berth.dev/delete-protection";
+    pub const EXCLUSION_LABEL: &str = "berth.dev/exclude-from-backups";
+
+    /// Whether backups of its VM leave it out.
+    pub fn is_excluded_from_backups(&self) -> bool {
+        self.meta.labels.get(Self::EXCLUSION_LABEL).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
 
     /// A new volume in the built-in pool, which is not stored on a host and belongs to no VM.
     pub fn new(meta: Meta, spec: VolumeSpec) -> Self {

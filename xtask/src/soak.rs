@@ -267,6 +267,8 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             Phase::integration_tests("lost host", "test(vm_of_lost_host_comes_back)"),
             Phase::integration_tests("killed retention", "test(retention_survives_kill)"),
             Phase::integration_tests("restored state", "test(saved_state_finds_later_backups)"),
+            Phase::integration_tests("bucket with versions", "test(copy_in_a_bucket_with_versions)"),
+            Phase::integration_tests("quick restores", "test(/^storage::restores::soak::/)"),
         ],
         Part::Network => vec![
             Phase::integration_tests("1 GiB", "test(guests_on_three_hosts)").with("BERTH_TRANSFER_MIB", 1024),

@@ -19,6 +19,18 @@ pub(crate) enum Verb {
     /// An original that exists must be stopped, and on a terminal this asks for confirmation. With any option of new
     /// objects, no data is replaced.
     Restore(RestoreBackup),
+    /// Restore VMs that no longer exist, each from its newest good backup, in their start order
+    RestoreVms(RestoreVms),
+    /// List the file systems of a backup, or a directory in one of them
+    Files {
+        /// Name of the backup
+        name: String,
+        /// Directory in the guest: /sda1/etc, or /etc if only one file system has it
+        #[arg(default_value = "/")]
+        path: PathBuf,
+    },
+    /// Download a file of a guest from a backup, or a directory as a tar archive
+    Download(Download),
     #[command(flatten)]
     Shared(snapshot::SharedVerb),
     /// Read all data of a backup, and compare it with its checksums
@@ -88,6 +100,59 @@ pub(crate) struct NewObjects {
     /// Create the VM without starting it
     #[arg(long)]
     pub(crate) halted: bool,
+    /// Start the VM at once, and fill its disks while it runs
+    #[arg(long, conflicts_with_all = ["halted", "volume"])]
+    pub(crate) instant: bool,
+}
+
+#[derive(Args, Debug)]
+#[command(group = clap::ArgGroup::new("vms").args(["selector", "all_vms"]).required(true))]
+#[expect(clippy::struct_excessive_bools, reason = "each is a switch that a person sets or does not")]
+pub(crate) struct RestoreVms {
+    /// Restore the VMs that had these labels: app=shop
+    #[arg(long, short = 'l', value_name = "SELECTOR", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) selector: Option<String>,
+    /// Restore all VMs, regardless of their labels
+    #[arg(long)]
+    pub(crate) all_vms: bool,
+    /// Select VMs in all projects, and not only in the current one
+    #[arg(long, short = 'A')]
+    pub(crate) all_projects: bool,
+    /// Use only the backups in this pool
+    #[arg(long, value_name = "NAME")]
+    pub(crate) pool: Option<String>,
+    /// Use only backups of at least this age: 12h, 3d
+    #[arg(long, value_name = "SPAN")]
+    pub(crate) older_than: Option<Interval>,
+    /// Storage class or pool of all disks [default: the one that each had, or the default class]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) class: Option<String>,
+    /// Attach the volumes that still exist as they are, and restore only the others
+    #[arg(long)]
+    pub(crate) keep_volumes: bool,
+    /// Start each VM at once, and fill its disks while it runs
+    #[arg(long)]
+    pub(crate) instant: bool,
+    /// Only show which VMs fit, and how long they take
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Download {
+    /// Name of the backup
+    pub(crate) name: String,
+    /// File or directory in the guest: /sda1/etc/hosts, or /etc/hosts if only one file system has it
+    pub(crate) path: PathBuf,
+    /// File to write; it appears when it is complete and verified
+    #[arg(value_parser = crate::input::parse_regular_path)]
+    pub(crate) file: PathBuf,
+    /// Replace the file if it exists
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 #[derive(Subcommand, Debug)]
@@ -145,6 +210,9 @@ pub(crate) struct ScheduleRules {
     /// Keep the newest {kind} of so many months
     #[arg(long, value_name = "COUNT")]
     pub(crate) keep_monthly: Option<u32>,
+    /// Keep the newest {kind} of so many years
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) keep_yearly: Option<u32>,
 }
 
 #[derive(Args, Debug, Default)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use berth_model::Bytes;
-use berth_view::spec::POOL_KINDS;
+use berth_view::spec::{Interval, POOL_KINDS};
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser as _};
 use clap::{ArgAction, Args, Subcommand};
 
@@ -28,7 +28,7 @@ pub(crate) enum Verb {
         #[command(flatten)]
         object: ObjectArgs,
         /// Limit for the sizes of all disks together, relative to the capacity: 150%
-        #[arg(long, value_name = "PERCENT", value_parser = parse_overcommit, required_unless_present_any = ["devices", "witness", "no_witness", "monitors", "take_over"])]
+        #[arg(long, value_name = "PERCENT", value_parser = parse_overcommit, required_unless_present_any = ["devices", "witness", "no_witness", "monitors", "take_over", "stop_copying", "keep_deleted", "bandwidth"])]
         overcommit: Option<u32>,
         /// LUN to add, by its name in /dev/disk/by-id; may be repeated. Volumes overwrite its data
         #[arg(long = "device", value_name = "ID")]
@@ -44,8 +44,13 @@ pub(crate) enum Verb {
         #[arg(long = "monitor", value_name = "HOST[:PORT]")]
         monitors: Vec<String>,
         /// For backups: make the location this cluster's, and lock out any other that uses it; the schedules stay. For disks: use them after a restore
-        #[arg(long, conflicts_with_all = ["overcommit", "devices", "witness", "no_witness", "monitors"])]
+        #[arg(long, conflicts_with_all = ["overcommit", "devices", "witness", "no_witness", "monitors", "stop_copying", "keep_deleted", "bandwidth"])]
         take_over: bool,
+        /// For a copy: make it an ordinary pool, whose backups the cluster lists and restores
+        #[arg(long, conflicts_with_all = ["keep_deleted", "bandwidth"])]
+        stop_copying: bool,
+        #[command(flatten)]
+        copying: Copying,
     },
     /// Delete a pool that no volume, snapshot or storage class uses
     #[command(alias = "rm")]
@@ -110,6 +115,11 @@ pub(crate) struct Create {
     /// For backups: continue those of another cluster, which can then no longer use the location
     #[arg(long, conflicts_with = "read_only")]
     pub(crate) take_over: bool,
+    /// For backups: get those of this pool, with its key, and no others
+    #[arg(long, value_name = "POOL", conflicts_with = "read_only", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) copy_of: Option<String>,
+    #[command(flatten)]
+    pub(crate) copying: Copying,
     /// For directories with disks: give each disk all its space at its first use, which suits databases
     #[arg(long)]
     pub(crate) preallocate: bool,
@@ -125,6 +135,16 @@ pub(crate) struct Create {
     /// Request ID, a UUIDv7; requests with the same ID are executed only once
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<String>,
+}
+
+#[derive(Args, Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Copying {
+    /// For a copy: how long it keeps backups that its source no longer has [default: 7d]
+    #[arg(long, value_name = "SPAN")]
+    pub(crate) keep_deleted: Option<Interval>,
+    /// For a copy: limit per second: 10MiB; 0 means none
+    #[arg(long, value_name = "AMOUNT")]
+    pub(crate) bandwidth: Option<Bytes>,
 }
 
 #[derive(Subcommand, Debug)]

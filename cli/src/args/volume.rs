@@ -73,6 +73,20 @@ pub(crate) enum Verb {
         #[command(flatten)]
         write_args: VolumeWriteArgs,
     },
+    /// Leave a volume out of the backups of its VM
+    Exclude {
+        /// Name of the volume
+        name: String,
+        #[command(flatten)]
+        write_args: VolumeWriteArgs,
+    },
+    /// Let the backups of its VM have a volume again
+    Include {
+        /// Name of the volume
+        name: String,
+        #[command(flatten)]
+        write_args: VolumeWriteArgs,
+    },
     /// Delete a volume that no VM uses, and all its data
     #[command(alias = "rm")]
     Delete {

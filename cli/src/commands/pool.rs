@@ -6,14 +6,15 @@ use std::time::Duration;
 use berth_model::storage::PoolAccess;
 use berth_proto::v1;
 use berth_proto::v1::pool_service_client::PoolServiceClient;
-use berth_view::pool::PoolSpecView;
+use berth_view::pool::{CopySpecView, PoolSpecView};
+use berth_view::spec::ByteAmount;
 use berth_view::{ListView, PoolView};
 use tokio::time::Instant;
 
 use super::request::{none_if_rejected, object_write, plain_write, qualified_secret, send};
-use super::{Session, host, migration, require_field};
+use super::{Session, host, machine_details, migration, require_field};
 use crate::args::common::ObjectArgs;
-use crate::args::pool::{Create, Verb};
+use crate::args::pool::{Copying, Create, Verb};
 use crate::client::{Channel, MAX_RESPONSE_BYTES, RequestKind};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -48,7 +49,18 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
             session.print(&pool, |style| render::pool::show(&pool, style))?;
         }
         Verb::Update { object, take_over: true, .. } => Box::pin(take_over(&mut session, object)).await?,
-        Verb::Update { object, overcommit, devices, witness, no_witness, monitors, take_over: false } => {
+        Verb::Update {
+            object,
+            overcommit,
+            devices,
+            witness,
+            no_witness,
+            monitors,
+            take_over: false,
+            stop_copying,
+            copying,
+        } => {
+            let copy = changed_copy(&mut session, &object.name, stop_copying, copying).await?;
             let witness_lun = witness.or_else(|| no_witness.then(String::new));
             if witness_lun.is_some() || !monitors.is_empty() {
                 migration::require_support(&mut session).await?;
@@ -64,11 +76,17 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
                 name: object.name,
                 overcommit_percent: overcommit,
                 add_devices: devices,
+                copy,
                 monitors,
                 witness_lun,
                 ..Default::default()
             };
-            let pool = from_answer(send!(session, &kind, service_client, update_pool, request)?)?;
+            let mut pool = from_answer(send!(session, &kind, service_client, update_pool, request)?)?;
+            if stop_copying {
+                let failure =
+                    Failure::failed(format!("pool {} is no longer a copy, but no host can use it", pool.metadata.name));
+                pool = wait_for_hosts(&mut session, &pool.metadata.name, TAKE_OVER_TIMEOUT, failure).await?;
+            }
             session.print(&pool, |_| format!("updated pool {}{remark}\n", pool.metadata.name))?;
         }
         Verb::Key { name } => {
@@ -120,12 +138,18 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
         key_secret,
         read_only,
         take_over,
+        copy_of,
+        copying,
         preallocate,
         overcommit,
         no_wait,
         wait_timeout,
         request_id,
     } = args;
+    if copy_of.is_none() && copying != Copying::default() {
+        return Err(Failure::usage("--keep-deleted and --bandwidth need --copy-of"));
+    }
+    machine_details::require_if(session, copy_of.is_some(), "--copy-of").await?;
     let [secret, key] =
         [secret, key_secret].map(|name| name.map(|name| qualified_secret(&session.global.project, name)));
     let access = (read_only || take_over)
@@ -147,6 +171,7 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
         access,
         key,
         schedules: None,
+        copy: copy_of.map(|source| copy_spec(source, copying)),
     };
     let has_newer_settings = spec.has_newer_settings();
     let spec = spec
@@ -167,6 +192,26 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
     let pool = wait_until_checked(session, &name, wait_timeout).await?;
     let (ready, all) = (pool.status.ready_hosts, pool.status.hosts.len());
     session.print(&pool, |_| format!("created pool {name}; {ready} of {all} hosts can use it\n"))
+}
+
+fn copy_spec(of: String, Copying { keep_deleted, bandwidth }: Copying) -> CopySpecView {
+    CopySpecView { of, keep_deleted, bandwidth: bandwidth.map(ByteAmount) }
+}
+
+async fn changed_copy(
+    session: &mut Session<'_>,
+    name: &str,
+    stops: bool,
+    copying: Copying,
+) -> Result<Option<v1::PoolCopySettings>, Failure> {
+    if !stops && copying == Copying::default() {
+        return Ok(None);
+    }
+    let present = get(session, name).await?.spec.copy;
+    let present = present.ok_or_else(|| Failure::failed(format!("pool {name} is no copy")).code("BE-1060"))?;
+    let changed =
+        if stops { CopySpecView::default() } else { copy_spec(present.of.clone(), copying).or(Some(&present)) };
+    Ok(Some(changed.into()))
 }
 
 async fn take_over(session: &mut Session<'_>, object: ObjectArgs) -> Result<(), Failure> {

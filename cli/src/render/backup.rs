@@ -58,6 +58,7 @@ pub(crate) fn schedules(schedules: &[ScheduleView<'_>], style: Style) -> String 
             (spec.keep_daily, "daily"),
             (spec.keep_weekly, "weekly"),
             (spec.keep_monthly, "monthly"),
+            (spec.keep_yearly, "yearly"),
         ];
         let rules: Vec<_> =
             rules.iter().filter(|(count, _)| *count > 0).map(|(count, rule)| format!("{count} {rule}")).collect();

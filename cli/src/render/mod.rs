@@ -26,6 +26,7 @@ pub(crate) mod preference;
 pub(crate) mod preflight;
 pub(crate) mod problem;
 pub(crate) mod project;
+pub(crate) mod restore;
 pub(crate) mod secret;
 pub(crate) mod snapshot;
 pub(crate) mod table;

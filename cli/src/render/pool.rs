@@ -57,6 +57,13 @@ pub(crate) fn show(pool: &PoolView, style: Style) -> String {
     rows.extend(spec.secret.clone().map(|secret| ("Secret", secret)));
     rows.extend(spec.key.as_ref().map(|key| ("Encrypted", format!("with the key in secret {key}"))));
     rows.extend(spec.access.clone().map(|access| ("Access", access)));
+    if let Some(copy) = &spec.copy {
+        rows.push(("Copy of", copy.of.clone()));
+        rows.push(("Complete as of", status.copy_complete_at.clone().unwrap_or_else(|| "not yet".into())));
+        rows.extend((!status.copy_failure.is_empty()).then(|| ("Last failure", single_line(&status.copy_failure))));
+        rows.extend(copy.keep_deleted.map(|span| ("Keeps deleted", span.to_string())));
+        rows.extend(copy.bandwidth.map(|limit| ("Bandwidth", format!("{} per second", limit.0))));
+    }
     let withheld = || format!("since the restore, until 'berth pool update {} --take-over'", metadata.name);
     rows.extend(status.withheld.then(|| ("Withheld", withheld())));
     rows.extend(status.being_read.then(|| ("Backups", "not all are listed yet".into())));

@@ -94,6 +94,7 @@ pub(crate) fn show(snapshot: &SnapshotView, style: Style) -> String {
         ("Consistency", consistency(snapshot)),
         ("Created", time_with_age(metadata.created_at, style)),
     ];
+    rows.extend((!status.excluded_volumes.is_empty()).then(|| ("Left out", status.excluded_volumes.join(", "))));
     rows.extend(spec.memory.then(|| ("Memory", "saved with the boot disk".into())));
     if !spec.schedule.is_empty() {
         rows.push(("Schedule", spec.schedule.clone()));

@@ -14,6 +14,7 @@ mod migration;
 mod network;
 mod project;
 mod rebalance;
+mod restore_plan;
 mod secret;
 mod storage;
 mod update;

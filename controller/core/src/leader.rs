@@ -30,6 +30,7 @@ mod merges;
 mod migrations;
 mod notifications;
 mod placement;
+mod pool_copies;
 mod pool_images;
 mod pools;
 mod rebalance;
@@ -87,6 +88,7 @@ pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLi
         AnyDuty::new(lost_pools::LostPools::default()),
         AnyDuty::new(start_order::StartsAndStops::default()),
         AnyDuty::new(merges::Merges::default()),
+        AnyDuty::new(pool_copies::PoolCopies::default()),
     ]
 }
 

@@ -145,6 +145,7 @@ read_requests! {
     v1::GetGuestClusterRequest, v1::ListGuestClustersRequest, v1::ListEtcdBackupsRequest,
     v1::ExplainFailoverRequest, v1::GetBmcRequest, v1::GetPowerRequest, v1::GetShutdownRequest, v1::ListHostEventsRequest,
     v1::ListSnapshotsRequest, v1::ExportSnapshotRequest, v1::GetJobRequest, v1::ListJobsRequest,
+    v1::ListBackupFilesRequest, v1::PlanRestoresRequest,
     v1::GetNetworkObjectRequest, v1::ListNetworkObjectsRequest, v1::TraceConnectionRequest,
 }
 

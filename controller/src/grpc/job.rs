@@ -25,11 +25,11 @@ const MAX_WAIT: Duration = Duration::from_secs(30);
 const MAX_PROGRESS_QUERIES: usize = 32;
 
 pub(super) fn to_wire(view: &Cluster, job: &Job) -> v1::Job {
-    job_to_wire(job, job.host.and_then(|host| view.hosts.get(&host)).map(|host| &host.meta.name))
+    job_to_wire(job, view.host_of_job(job).and_then(|host| view.hosts.get(&host)).map(|host| &host.meta.name))
 }
 
 pub(super) async fn with_progress(context: &ServiceContext, view: &Cluster, job: &Job) -> v1::Job {
-    let progress = match job.host.and_then(|host| view.hosts.get(&host)).filter(|_| job.is_running()) {
+    let progress = match view.host_of_job(job).and_then(|host| view.hosts.get(&host)).filter(|_| job.is_running()) {
         Some(host) if view.runs_tasks(host) => {
             context.hosts.storage.progress(host, job.task_id()).await.map(Into::into)
         }

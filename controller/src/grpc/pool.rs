@@ -29,6 +29,11 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
         kind: kind.name().into(),
         overcommit_percent: pool.spec.overcommit_percent,
         preallocate: pool.spec.preallocates,
+        copy: pool.backups.copy.as_ref().map(|copy| v1::PoolCopySettings {
+            source: copy.settings.source.to_string(),
+            keep_deleted_ms: Some(copy.settings.keeps_deleted.0),
+            bandwidth_bytes: copy.settings.bandwidth.unwrap_or_default().0,
+        }),
         secret: kind.secret().map(|secret| format!("{}/{}", secret.project, secret.name)).unwrap_or_default(),
         witness_lun: pool.witness_lun.clone().unwrap_or_default(),
         access: pool.backups.access.name().into(),
@@ -70,6 +75,8 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
         health: view.pool_health(pool).unwrap_or_default().into(),
         missing_images: if kind.stores_images() { missing_images(view, pool) } else { Vec::new() },
         being_read: pool.backups.is_being_read,
+        copy_complete_at_ms: pool.backups.copy.as_ref().and_then(|copy| Some(copy.complete_at?.as_millis())),
+        copy_failure: pool.backups.copy.as_ref().map(|copy| copy.failure.clone()).unwrap_or_default(),
         state_saved_at_ms: pool
             .backups
             .state_saved_at
@@ -147,10 +154,17 @@ fn schedule_request(wire: v1::BackupSchedule) -> ScheduleRequest {
         at: Millis(at_ms),
         time_zone,
         retention: retention.unwrap_or_default().into(),
+        keeps_years: retention.is_none_or(|rules| rules.yearly.is_none()),
         verify_every: Millis(verify_every_ms),
         max_running,
         bandwidth: Bytes(bandwidth_bytes),
     }
+}
+
+fn copy_request(
+    v1::PoolCopySettings { source, keep_deleted_ms, bandwidth_bytes }: v1::PoolCopySettings,
+) -> admit::CopyRequest {
+    admit::CopyRequest { source, keeps_deleted: keep_deleted_ms.map(Millis), bandwidth: Bytes(bandwidth_bytes) }
 }
 
 fn host_to_wire(view: &Cluster, pool: &Pool, host: &Host) -> v1::PoolHost {
@@ -226,9 +240,14 @@ impl PoolService for Service {
             monitors,
             user,
             preallocate,
+            copy,
         } = request.spec.ok_or_else(|| error::missing("spec"))?;
-        let backups =
-            BackupPoolRequest { access, key, schedules: schedules.into_iter().map(schedule_request).collect() };
+        let backups = BackupPoolRequest {
+            access,
+            key,
+            copy: copy.map(copy_request),
+            schedules: schedules.into_iter().map(schedule_request).collect(),
+        };
         let request = CreatePool {
             name: request.name,
             kind,
@@ -279,7 +298,9 @@ impl PoolService for Service {
     async fn update_pool(&self, request: Request<v1::UpdatePoolRequest>) -> Result<Response<v1::PoolAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("UpdatePool", request)?;
         let target = caller::target(request.write.as_ref(), "", &request.name);
+        let copy = request.copy.map(copy_request);
         let changes = admit::PoolChanges {
+            copy: copy.as_ref(),
             overcommit_percent: request.overcommit_percent,
             add_devices: &request.add_devices,
             witness_lun: request.witness_lun.as_deref(),

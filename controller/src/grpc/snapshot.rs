@@ -2,7 +2,7 @@
 
 use berth_control::Caller;
 use berth_control::admit::{self, CreateSnapshot, RestoreOptions, Target};
-use berth_control::backups::{VmBackups, backup_warning, next_backup_at, vm_warning};
+use berth_control::backups::{PlannedRestore, RestoreSelection, VmBackups, backup_warning, next_backup_at, vm_warning};
 use berth_model::access::Right;
 use berth_model::storage::{JobAction, Snapshot, SnapshotConsistency, SnapshotDisk};
 use berth_model::vm::Vm;
@@ -10,6 +10,7 @@ use berth_model::{Millis, Timestamp};
 use berth_proto::v1;
 use berth_proto::v1::snapshot_service_server::SnapshotService;
 use berth_state::Cluster;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::{ServiceContext, caller, error, export, job, page, vm_wire};
@@ -46,6 +47,7 @@ pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
         ready: snapshot.is_good(),
         with_memory: snapshot.vm.as_ref().is_some_and(|vm| vm.has_memory),
         backup: snapshot.is_backup(),
+        excluded_volumes: snapshot.facts.excluded.iter().map(ToString::to_string).collect(),
         consistency: consistency.into(),
         consistency_reason: reason.into(),
         schedule: snapshot.facts.schedule.as_ref().map(|(name, _)| name.to_string()).unwrap_or_default(),
@@ -75,6 +77,21 @@ fn vm_backups_to_wire(view: &Cluster, vm: &Vm, now: Timestamp) -> v1::VmBackups 
     }
 }
 
+fn planned_to_wire(PlannedRestore { backup, order, data, duration, place }: PlannedRestore) -> v1::PlannedRestore {
+    v1::PlannedRestore {
+        project: backup.meta.project.to_string(),
+        vm: backup.vm.map(|vm| vm.name.to_string()).unwrap_or_default(),
+        backup: backup.meta.name.to_string(),
+        backed_up_at_ms: backup.meta.created_at.as_millis(),
+        start_order: order.map(|order| order.rank),
+        start_delay_ms: order.map_or(0, |order| order.delay.0),
+        data_bytes: data.0,
+        duration_ms: duration.0,
+        host: place.iter().flatten().map(ToString::to_string).collect(),
+        obstacle: place.err().unwrap_or_default(),
+    }
+}
+
 impl Service {
     async fn restore(
         &self,
@@ -94,6 +111,8 @@ impl Service {
 
 impl SnapshotService for Service {
     type ExportSnapshotStream = export::ExportStream;
+    type ListBackupFilesStream = export::ListingStream;
+    type PlanRestoresStream = ReceiverStream<Result<v1::PlannedRestore, Status>>;
 
     async fn create_snapshot(
         &self,
@@ -201,6 +220,7 @@ impl SnapshotService for Service {
             storage_class,
             keep_volumes,
             halted,
+            instant,
         } = request;
         let options = RestoreOptions {
             volume,
@@ -210,6 +230,7 @@ impl SnapshotService for Service {
             storage_class,
             keeps_volumes: keep_volumes,
             is_halted: halted,
+            is_instant: instant,
         };
         self.restore(&caller, id, &caller::target(write.as_ref(), &project, &name), &options).await
     }
@@ -258,5 +279,49 @@ impl SnapshotService for Service {
         request: Request<v1::ExportSnapshotRequest>,
     ) -> Result<Response<Self::ExportSnapshotStream>, Status> {
         export::start(&self.0, request).await.map(Response::new)
+    }
+
+    async fn list_backup_files(
+        &self,
+        request: Request<v1::ListBackupFilesRequest>,
+    ) -> Result<Response<Self::ListBackupFilesStream>, Status> {
+        export::list_files(&self.0, request).await.map(Response::new)
+    }
+
+    async fn plan_restores(
+        &self,
+        request: Request<v1::PlanRestoresRequest>,
+    ) -> Result<Response<Self::PlanRestoresStream>, Status> {
+        let (reader, request) = caller::parse_read_request(&self.0, request).await?;
+        let v1::PlanRestoresRequest {
+            consistency: _,
+            project,
+            selector,
+            pool,
+            before_ms,
+            storage_class,
+            keep_volumes,
+            instant,
+        } = request;
+        let selection = RestoreSelection {
+            project: page::parse_project(&project)?,
+            selector,
+            pool: (!pool.is_empty()).then(|| admit::parse_name("pool", &pool)).transpose().map_err(error::status)?,
+            before: before_ms.map(Timestamp::from_millis),
+            options: RestoreOptions {
+                storage_class,
+                keeps_volumes: keep_volumes,
+                is_instant: instant,
+                ..RestoreOptions::default()
+            },
+        };
+        reader.authorise_list(Right::VmCreate, selection.project.as_ref()).map_err(error::status)?;
+        Ok(Response::new(export::spawn_stream(&self.0, |context, sender| async move {
+            let plan = context.cluster_handle.plan_restores(&context.hosts, &reader, &selection).await;
+            for planned in plan.map_err(error::status)? {
+                drop(sender.send(Ok(planned_to_wire(planned))).await);
+            }
+            Ok(())
+        })))
     }
 }

@@ -138,9 +138,22 @@ impl VolumeService for Service {
         request: Request<v1::UpdateVolumeRequest>,
     ) -> Result<Response<v1::VolumeAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("UpdateVolume", request)?;
-        let v1::UpdateVolumeRequest { write, project, name, size_bytes, iops_limit, bandwidth_limit_bytes } = request;
+        let v1::UpdateVolumeRequest {
+            write,
+            project,
+            name,
+            size_bytes,
+            iops_limit,
+            bandwidth_limit_bytes,
+            exclude_from_backups,
+        } = request;
         let target = caller::target(write.as_ref(), &project, &name);
-        let requested = UpdateVolume { size: size_bytes, iops: iops_limit, bandwidth: bandwidth_limit_bytes };
+        let requested = UpdateVolume {
+            size: size_bytes,
+            iops: iops_limit,
+            bandwidth: bandwidth_limit_bytes,
+            is_excluded: exclude_from_backups,
+        };
         let done = self.0.cluster_handle.update_volume(&caller, &target, &requested).await.map_err(error::status)?;
         Ok(answer(&done, id))
     }

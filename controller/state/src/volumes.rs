@@ -201,7 +201,9 @@ impl Cluster {
     /// Why a VM cannot have its disks on a host.
     pub fn volume_obstacle(&self, vm: &Vm, host: &Host) -> Option<VolumeObstacle> {
         let (boot_disk, local) = (VolumeUid(vm.meta.uid), &Pool::local().meta.name);
-        if let Some(job) = self.job_of_volume(boot_disk).filter(|_| vm.assignment.is_none()) {
+        if let Some(job) =
+            self.job_of_volume(boot_disk).filter(|job| vm.assignment.is_none() && !self.can_stream_on(job, host))
+        {
             return Some(VolumeObstacle::Job { description: job.description.clone() });
         }
         // For each pool that the host needs: the size of the disks that would be new there.

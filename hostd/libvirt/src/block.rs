@@ -36,6 +36,8 @@ pub struct LiveDisk {
     pub kind: DiskKind,
     /// Its other layers from the top down, and then its image.
     pub lower: Vec<PathBuf>,
+    /// Whether it still reads from the server of a backup.
+    pub is_served: bool,
     pub is_read_only: bool,
     /// The target of its mirror, if it has one.
     pub mirror: Option<PathBuf>,
@@ -228,6 +230,7 @@ fn parse_disk(disk: Node<'_, '_>) -> Option<LiveDisk> {
         volume: crate::xml::disk::uid_of(alias, serial).and_then(|uid| uid.parse().ok()),
         path: path_of(disk)?,
         kind,
+        is_served: child(disk, "backingStore").is_some_and(|below| below.attribute("type") == Some("network")),
         lower: disk::lower_paths(disk).map(PathBuf::from).collect(),
         is_read_only: child(disk, "readonly").is_some(),
         mirror: mirror.and_then(path_of),

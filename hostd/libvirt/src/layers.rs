@@ -95,6 +95,32 @@ impl LibvirtBackend {
         })
     }
 
+    /// Starts to copy all that is below a disk into it. That ends by itself.
+    pub fn start_stream(&self, vm: VmUid, disk: &LiveDisk) -> Result<(), BackendError> {
+        let name = disk.name.clone();
+        self.run_on_disks(vm, "filling a disk of", move |domain| Ok(ffi::start_pull(domain, &name)?))
+    }
+
+    /// Returns whether the disk needs no server any more, and has everything in its file.
+    pub fn flush_if_whole(&self, vm: VmUid, path: &Path) -> Result<bool, BackendError> {
+        let path = path.to_owned();
+        self.run_on_disks(vm, "flushing a disk of", move |domain| {
+            let find_whole =
+                || read_disks(domain).map(|disks| disks.into_iter().find(|disk| disk.path == path && !disk.is_served));
+            let Some(disk) = find_whole()? else { return Ok(false) };
+            let device = query_device(domain, &disk)?;
+            let node = device["inserted"]["node-name"].as_str().unwrap_or_default();
+            // Only the monitor for people has this command.
+            let answer =
+                monitor(domain, "human-monitor-command", &json!({ "command-line": format!("qemu-io {node} flush") }))?;
+            if answer != "" {
+                return Err(unexpected(answer));
+            }
+            // Another QEMU would have the server again.
+            Ok(find_whole()?.is_some())
+        })
+    }
+
     /// Ends whatever may still change the layers of a disk. Returns it, and how many files QEMU itself has below its top.
     pub fn settle_layers(&self, vm: VmUid, disk: &str) -> Result<(LiveDisk, usize), BackendError> {
         let name = disk.to_owned();

@@ -32,7 +32,7 @@ use std::time::Duration;
 use berth_host::backend::BackendError;
 use berth_model::mobility::MigrationSettings;
 use berth_model::network::MacAddress;
-use berth_model::{Bytes, VmUid, VolumeUid};
+use berth_model::{Bytes, Uid, VmUid, VolumeUid};
 use virt_sys as sys;
 
 use crate::execute::LibvirtBackend;
@@ -86,6 +86,14 @@ pub struct MigrationSockets {
     pub disks: PathBuf,
 }
 
+impl LibvirtBackend {
+    /// Where the backup of a disk is served. Like those of migrations, it has a name that AppArmor lets this domain use.
+    pub fn backup_socket(&self, vm: VmUid, disk: Uid) -> Result<PathBuf, BackendError> {
+        let directory = SocketDirectory::of(self, vm)?;
+        Ok(directory.path.with_file_name(directory.socket_name(disk.as_str())))
+    }
+}
+
 /// The directory of a VM's [`MigrationSockets`].
 #[derive(Debug)]
 struct SocketDirectory {
@@ -104,8 +112,12 @@ impl SocketDirectory {
 
     /// AppArmor lets a domain create sockets in its own directory, whose name is unknown before it starts, and under these
     /// names below `/run/libvirt`.
+    fn socket_name(&self, purpose: &str) -> String {
+        format!("{purpose}.tunnelmigrate.dest.{}", metadata::domain_name(self.vm))
+    }
+
     fn sockets(&self) -> MigrationSockets {
-        let path = |purpose| self.path.join(format!("{purpose}.tunnelmigrate.dest.{}", metadata::domain_name(self.vm)));
+        let path = |purpose| self.path.join(self.socket_name(purpose));
         MigrationSockets { memory: path("memory"), disks: path("disks") }
     }
 

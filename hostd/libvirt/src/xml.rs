@@ -47,13 +47,15 @@ pub(crate) const QEMU_FEATURES: &str = "capabilities";
 pub enum DiskFormat {
     Qcow2,
     Raw,
+    /// Raw data from an NBD server. The path is that of its socket.
+    Served,
 }
 
 impl DiskFormat {
     const fn name(self) -> &'static str {
         match self {
             Self::Qcow2 => "qcow2",
-            Self::Raw => "raw",
+            Self::Raw | Self::Served => "raw",
         }
     }
 }

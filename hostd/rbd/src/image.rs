@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{c_char, c_int, c_void};
+use std::ops::Range;
 use std::ptr::{null, null_mut};
 
 use crate::library::{Handle, LinkedImage, SnapshotInfo, SnapshotSpec, Watcher, c_text, copy_text};
@@ -183,6 +184,23 @@ impl Image<'_> {
         }
     }
 
+    /// From now on it is read as of this snapshot.
+    pub fn select_snapshot(&self, name: &str) -> Result<()> {
+        let text = c_text(name)?;
+        // SAFETY: the image is open.
+        let code = unsafe { (self.connection.library.rbd_snap_set)(self.handle, text.as_ptr()) };
+        self.check(code, "opening a snapshot of").map(drop)
+    }
+
+    /// What was written or discarded within `part` since a snapshot, in whole MiB.
+    pub fn changes_since(&self, snapshot: &str, part: Range<u64>) -> Result<Vec<Range<u64>>> {
+        let (text, mut changes, compare) = (c_text(snapshot)?, Vec::new(), self.connection.library.rbd_diff_iterate2);
+        let (length, list) = (part.end - part.start, (&raw mut changes).cast());
+        // SAFETY: the image is open, and the list outlives the call.
+        let code = unsafe { compare(self.handle, text.as_ptr(), part.start, length, 1, 0, add_change, list) };
+        self.check(code, "comparing snapshots of").map(|_| changes)
+    }
+
     /// Its parent first, and the image at the bottom last.
     pub fn ancestors(&self) -> Result<Vec<Parent>> {
         let (connection, mut ancestors, mut next) = (self.connection, Vec::new(), self.parent()?);
@@ -269,4 +287,17 @@ unsafe extern "C" fn report(done: u64, total: u64, reporter: *mut c_void) -> c_i
     // SAFETY: both callers pass a pointer to a `Reporter`, which any thread may call.
     let reporter = unsafe { *reporter.cast::<Reporter<'_>>() };
     if reporter(done, total) { 0 } else { ABORT }
+}
+
+unsafe extern "C" fn add_change(offset: u64, length: usize, _exists: c_int, changes: *mut c_void) -> c_int {
+    /// Keeps the list short for a guest that writes small blocks.
+    const UNIT: u64 = 1 << 20;
+    // SAFETY: the caller passes a pointer to this type, and the library makes one call at a time.
+    let changes = unsafe { &mut *changes.cast::<Vec<Range<u64>>>() };
+    let (start, end) = (offset - offset % UNIT, (offset + length as u64).next_multiple_of(UNIT));
+    match changes.last_mut().filter(|last| (last.start..=last.end).contains(&start)) {
+        Some(last) => last.end = last.end.max(end),
+        None => changes.push(start..end),
+    }
+    0
 }

@@ -11,6 +11,7 @@ use crate::{Error, Result};
 
 pub(crate) type Handle = *mut c_void;
 type Text = *const c_char;
+type Extent = unsafe extern "C" fn(u64, usize, c_int, *mut c_void) -> c_int;
 type Progress = unsafe extern "C" fn(u64, u64, *mut c_void) -> c_int;
 
 #[repr(C)]
@@ -98,6 +99,8 @@ functions! {
     rbd_resize2(Handle, u64, bool, Progress, *mut c_void) -> c_int;
     rbd_read(Handle, u64, usize, *mut u8) -> isize;
     rbd_flatten_with_progress(Handle, Progress, *mut c_void) -> c_int;
+    rbd_snap_set(Handle, Text) -> c_int;
+    rbd_diff_iterate2(Handle, Text, u64, u64, u8, u8, Extent, *mut c_void) -> c_int;
     rbd_snap_create(Handle, Text) -> c_int;
     rbd_snap_remove(Handle, Text) -> c_int;
     rbd_snap_list(Handle, *mut SnapshotInfo, *mut c_int) -> c_int;

@@ -2,7 +2,7 @@
 //!
 //! Each backup starts a dirty bitmap in its volume, named after it. The next one reads only the blocks in the bitmap of its
 //! parent. That bitmap stays until the backup after it, so a failed backup does not make the next one a full one. Each pool has
-//! its own parent.
+//! its own parent. In Ceph, snapshots take the place of the bitmaps.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use berth_backup::{
-    Access, BackupId, Control, Credentials, Export, Key, Location, NbdServer, Parent, Repository, TargetContent,
+    Access, BackupId, Changes, Control, Credentials, Export, HttpSettings, Key, Location, NbdServer, Parent,
+    Repository, SuspectChunks, TargetContent,
 };
 use berth_hoststorage::disk::{Content, Disk};
 use berth_libvirt::backup::{BITMAP_PREFIX, BackupDisk};
@@ -18,14 +19,14 @@ use berth_libvirt::killpoint::reached;
 use berth_model::session::UserData;
 use berth_model::storage::{
     BackupAccess, BackupAction, BackupAnswer, BackupCall, BackupCheck, CopiedDisk, CopyMethod, CopyTask, DiskLocation,
-    JobResult, PoolAccess, PoolKind, PoolRef, Provenance, SnapshotConsistency,
+    JobResult, PoolAccess, PoolCopyTask, PoolKind, PoolRef, Provenance, SnapshotConsistency,
 };
 use berth_model::{Bytes, Millis, Uid, VmUid};
 
 use super::copy::full_copy;
 use super::outcome::{Result, failure, require};
 use super::tasks::{Entry, Tasks};
-use super::{POLL_INTERVAL, guest_export};
+use super::{POLL_INTERVAL, guest_export, lock};
 
 /// A backup of a running guest ends before its scratch files fill their pool, which would pause the guest.
 const MIN_SCRATCH_SPACE: Bytes = Bytes::mib(32);
@@ -33,8 +34,8 @@ const MIN_SCRATCH_SPACE: Bytes = Bytes::mib(32);
 /// One disk that is ready to be read.
 struct Input<'a> {
     export: &'a Export,
-    /// Of the blocks that changed since the parent.
-    bitmap: Option<String>,
+    /// Since the parent.
+    changes: Option<Changes>,
     firmware: Option<&'a [u8]>,
 }
 
@@ -45,33 +46,10 @@ impl Tasks {
         secret: Option<&UserData>,
         access: &BackupAccess,
     ) -> Result<Repository> {
-        let location = match pool.kind.clone() {
-            PoolKind::BackupDirectory { path } => Location::Directory(path.into()),
-            PoolKind::S3 { url, region, secret: name } => {
-                let secret = secret
-                    .ok_or_else(|| failure!("the secret {} of pool {} is missing; create it", name.name, pool.name))?;
-                Location::S3 {
-                    url,
-                    region,
-                    credentials: Credentials::parse(&secret.0)?,
-                    http: self.config.images.http_settings(),
-                }
-            }
-            PoolKind::Local
-            | PoolKind::Directory { .. }
-            | PoolKind::SharedDirectory { .. }
-            | PoolKind::LvmThin { .. }
-            | PoolKind::Rbd(_)
-            | PoolKind::Block { .. } => return Err(failure!("pool {} holds no backups", pool.name)),
-        };
-        let repository = match access.access {
-            PoolAccess::Own | PoolAccess::TakeOver => Repository::new(location, pool.uid).with_era(access.era),
-            PoolAccess::ReadOnly => Repository::read_only(location, self.suspect_chunks.clone()),
-        };
-        Ok(repository.with_key(access.key.as_ref().map(|key| Key::parse(&key.0)).transpose()?))
+        open_repository(pool, secret, access, self.config.images.http_settings(), self.suspect_chunks.clone())
     }
 
-    fn open_backup(&self, entry: &Entry, location: &DiskLocation) -> Result<(Repository, BackupId)> {
+    pub(super) fn open_backup(&self, entry: &Entry, location: &DiskLocation) -> Result<(Repository, BackupId)> {
         let series = location.file.series.ok_or_else(|| failure!("the backup names no volume"))?.0;
         Ok((
             self.repository(&location.pool, entry.task().secret.as_ref(), &entry.task().access)?,
@@ -98,10 +76,31 @@ impl Tasks {
             BackupAction::List { after } => (answer.listed, answer.next) = repository.list(*after)?,
             BackupAction::Read { disks, with_seed } => answer.found = repository.read(disks, *with_seed)?,
             BackupAction::Describe(description) => repository.write_description(description)?,
+            BackupAction::Measure(disks) => (answer.data_bytes, answer.bytes_per_second) = repository.measure(disks)?,
             BackupAction::SaveState(part) => repository.save_state(part)?,
             BackupAction::Etcd(cluster, action) => answer.files = repository.run_etcd_action(*cluster, action)?,
         }
         Ok(answer)
+    }
+
+    pub(super) fn copy_pool(&self, entry: &Entry, copy: &PoolCopyTask) -> Result<()> {
+        /// A leader asks every two seconds. The next one may have chosen another host.
+        const MAX_SILENCE: Duration = Duration::from_secs(15);
+        let pool_lock = self.guest_lock(VmUid(copy.target.uid));
+        let _guard = lock(&pool_lock);
+        let (task, started) = (entry.task(), Instant::now());
+        let source = self.repository(&copy.source, task.secret.as_ref(), &task.access)?;
+        let access = BackupAccess { access: PoolAccess::Own, ..task.access };
+        let target = self.repository(&copy.target, copy.target_secret.as_ref(), &access)?;
+        let progress = |done, _| {
+            entry.monitor.report("copying", done, None);
+            keep_rate(entry, started, done, copy.bandwidth);
+            if entry.silence() > MAX_SILENCE {
+                entry.monitor.cancel();
+            }
+        };
+        let control = Control { cancel: &entry.monitor.is_cancelled, progress: &progress };
+        Ok(target.follow(&source, copy.now, copy.keeps_deleted, control)?)
     }
 
     /// Goes on after a damaged disk, so that the next backup repairs all of them.
@@ -155,6 +154,7 @@ impl Tasks {
     ) -> Result<JobResult> {
         let attached = self.attached_disks(entry, vm)?;
         let (mut results, mut live, mut requests) = (vec![None; copies.len()], Vec::new(), Vec::new());
+        let (mut live_in_ceph, mut contents) = (Vec::new(), Vec::new());
         for (copy, result) in copies.iter().zip(&mut results) {
             let location = copy
                 .source
@@ -170,7 +170,22 @@ impl Tasks {
             let firmware = self.firmware_of(vm, copy, &source)?;
             let (bitmap, parent_bitmap) = (bitmap_name(copy.target.file.id), copy.parent.map(bitmap_name));
             let other_bitmaps: Vec<_> = copy.backup.other_parents.iter().copied().map(bitmap_name).collect();
-            if let Some(disk) = super::layers::find_attached(&attached, &source)?.filter(|disk| !disk.is_read_only) {
+            let written = super::layers::find_attached(&attached, &source)?.filter(|disk| !disk.is_read_only);
+            if let Some(ceph) = source.pool.as_ceph() {
+                let parents: Vec<_> = copy.parent.iter().chain(&copy.backup.other_parents).copied().collect();
+                ceph.keep_only_backup_snapshots(location.file.id, &parents)?;
+                if written.is_some() {
+                    live_in_ceph.push((copy, source, firmware, result));
+                    continue;
+                }
+                // A full Ceph takes no snapshot. Then all of the disk itself is read.
+                if let Ok(content) = take_snapshot(copy, &source) {
+                    reached("backup: started");
+                    *result = Some(self.back_up_snapshot(entry, copy, &source, &content, firmware.as_deref())?);
+                    continue;
+                }
+            }
+            if let Some(disk) = written {
                 let scratch_file = source.scratch_path();
                 let _ = std::fs::remove_file(&scratch_file); // exists only after a power cut
                 requests.push(BackupDisk { disk: disk.clone(), scratch_file, bitmap, parent_bitmap, other_bitmaps });
@@ -188,26 +203,39 @@ impl Tasks {
                 entry,
                 copy,
                 &content,
-                parent_bitmap.filter(|_| has_parent),
+                parent_bitmap.filter(|_| has_parent).map(Changes::Bitmap),
                 firmware.as_deref(),
             )?);
         }
-        let consistency = match vm.filter(|_| !live.is_empty()) {
+        let consistency = match vm.filter(|_| !live.is_empty() || !live_in_ceph.is_empty()) {
             None => SnapshotConsistency::Offline,
             Some(vm) => self.with_guest(vm, |guest| {
                 guest.note(|interference| {
                     interference.scratch_files.extend(requests.iter().map(|disk| disk.scratch_file.clone()));
                 })?;
-                let (exports, consistency) =
-                    guest.freeze_for(freeze, |_| Ok(self.storage.libvirt.begin_backup(vm, requests)?))?;
+                let (exports, consistency) = guest.freeze_for(freeze, |guest| {
+                    // Only QEMU can capture several disks at one moment while the guest runs.
+                    if !live_in_ceph.is_empty() && live_in_ceph.len() + live.len() > 1 {
+                        guest.pause()?;
+                    }
+                    contents = live_in_ceph
+                        .iter()
+                        .map(|(copy, source, ..)| take_snapshot(copy, source))
+                        .collect::<Result<_>>()?;
+                    Ok(if requests.is_empty() {
+                        Vec::new()
+                    } else {
+                        self.storage.libvirt.begin_backup(vm, requests)?
+                    })
+                })?;
                 reached("backup: started");
-                guest.thaw()?;
+                guest.resume()?;
                 let (sources, outputs): (Vec<_>, Vec<_>) =
                     live.into_iter().map(|(copy, source, firmware, result)| (source, (copy, firmware, result))).unzip();
                 for ((copy, firmware, result), export) in outputs.into_iter().zip(exports) {
                     let input = Input {
                         export: &guest_export::for_client(&self.storage, vm, &export),
-                        bitmap: export.bitmap,
+                        changes: export.bitmap.map(Changes::Bitmap),
                         firmware: firmware.as_deref(),
                     };
                     *result = Some(self.write_backup(entry, copy, input, &sources)?);
@@ -215,10 +243,30 @@ impl Tasks {
                 Ok(consistency)
             })?,
         };
+        for ((copy, source, firmware, result), content) in live_in_ceph.into_iter().zip(contents) {
+            *result = Some(self.back_up_snapshot(entry, copy, &source, &content, firmware.as_deref())?);
+        }
         let result = self
             .store_result(entry, JobResult::Copied { disks: results.into_iter().flatten().collect(), consistency })?;
         reached("backup: recorded");
         Ok(result)
+    }
+
+    fn back_up_snapshot(
+        &self,
+        entry: &Entry,
+        copy: &CopyTask,
+        source: &Disk,
+        content: &Content,
+        firmware: Option<&[u8]>,
+    ) -> Result<CopiedDisk> {
+        let changes = match source.pool.as_ceph().zip(copy.parent).filter(|_| !copy.backup.is_full) {
+            Some((ceph, parent)) => {
+                ceph.changes_between(source.location.file.id, parent, copy.target.file.id, &entry.monitor)?
+            }
+            None => None,
+        };
+        self.back_up_offline(entry, copy, content, changes.map(Changes::Ranges), firmware)
     }
 
     fn back_up_offline(
@@ -226,15 +274,12 @@ impl Tasks {
         entry: &Entry,
         copy: &CopyTask,
         content: &Content,
-        bitmap: Option<String>,
+        changes: Option<Changes>,
         firmware: Option<&[u8]>,
     ) -> Result<CopiedDisk> {
-        let server = NbdServer::start(
-            &content.options,
-            &self.nbd_socket(entry)?,
-            Access::ReadOnly { bitmap: bitmap.as_deref() },
-        )?;
-        let written = self.write_backup(entry, copy, Input { export: server.export(), bitmap, firmware }, &[])?;
+        let bitmap = if let Some(Changes::Bitmap(name)) = &changes { Some(name.as_str()) } else { None };
+        let server = NbdServer::start(&content.options, &self.nbd_socket(entry)?, Access::ReadOnly { bitmap })?;
+        let written = self.write_backup(entry, copy, Input { export: server.export(), changes, firmware }, &[])?;
         server.stop()?;
         Ok(written)
     }
@@ -248,7 +293,7 @@ impl Tasks {
         live_disks: &[Disk],
     ) -> Result<CopiedDisk> {
         let (repository, id) = self.open_backup(entry, &copy.target)?;
-        let parent = copy.parent.zip(input.bitmap).map(|(backup, bitmap)| Parent { backup, bitmap });
+        let parent = copy.parent.zip(input.changes).map(|(backup, changes)| Parent { backup, changes });
         let parent = parent.filter(|_| !copy.backup.is_full);
         let (is_full, started) = (AtomicBool::new(false), Instant::now());
         let progress = |done, total| {
@@ -290,7 +335,7 @@ impl Tasks {
         Ok(CopiedDisk { provenance, stored: summary.stored })
     }
 
-    fn nbd_socket(&self, entry: &Entry) -> Result<PathBuf> {
+    pub(super) fn nbd_socket(&self, entry: &Entry) -> Result<PathBuf> {
         Ok(entry.create_work_dir(&self.config.run_dir)?.join("nbd"))
     }
 }
@@ -307,6 +352,39 @@ pub(super) fn lacks_scratch_space(disk: &Disk) -> bool {
     disk.pool.directory().free_bytes().is_ok_and(|free| free < MIN_SCRATCH_SPACE.0)
 }
 
+fn take_snapshot(copy: &CopyTask, source: &Disk) -> Result<Content> {
+    let ceph = source.pool.as_ceph().ok_or_else(|| failure!("the disk is not in Ceph"))?;
+    Ok(ceph.take_backup_snapshot(source.location.file.id, copy.target.file.id)?)
+}
+
 fn bitmap_name(backup: Uid) -> String {
     format!("{BITMAP_PREFIX}{backup}")
+}
+
+pub(super) fn open_repository(
+    pool: &PoolRef,
+    secret: Option<&UserData>,
+    access: &BackupAccess,
+    http: HttpSettings,
+    suspects: SuspectChunks,
+) -> Result<Repository> {
+    let location = match pool.kind.clone() {
+        PoolKind::BackupDirectory { path } => Location::Directory(path.into()),
+        PoolKind::S3 { url, region, secret: name } => {
+            let secret = secret
+                .ok_or_else(|| failure!("the secret {} of pool {} is missing; create it", name.name, pool.name))?;
+            Location::S3 { url, region, credentials: Credentials::parse(&secret.0)?, http }
+        }
+        PoolKind::Local
+        | PoolKind::Directory { .. }
+        | PoolKind::SharedDirectory { .. }
+        | PoolKind::LvmThin { .. }
+        | PoolKind::Rbd(_)
+        | PoolKind::Block { .. } => return Err(failure!("pool {} holds no backups", pool.name)),
+    };
+    let repository = match access.access {
+        PoolAccess::Own | PoolAccess::TakeOver => Repository::new(location, pool.uid).with_era(access.era),
+        PoolAccess::ReadOnly => Repository::read_only(location, suspects),
+    };
+    Ok(repository.with_key(access.key.as_ref().map(|key| Key::parse(&key.0)).transpose()?))
 }

@@ -150,6 +150,10 @@ impl Tasks {
             }
             let (provenance, firmware) = match (&copy.source, &copy.from) {
                 (None, _) => (target.fill(monitor)?, None),
+                (Some(backup), _) if copy.options.is_instant => (
+                    full_copy("it is filled from a backup while its VM runs".into()),
+                    self.create_unfilled(entry, backup, target)?,
+                ),
                 (Some(source), _) if source.pool.kind.is_for_backups() => {
                     let content = if target.starts_as_zeros() { TargetContent::Zeros } else { TargetContent::Unknown };
                     let firmware = self.restore(entry, source, content, |size| {
@@ -267,10 +271,10 @@ fn remove_target(copy: &CopyTask, target: &Disk) -> Result<(), StorageError> {
     if copy.carries_snapshots() { layers::remove_with_snapshots(target) } else { target.remove() }
 }
 
-/// Nothing writes to a snapshot, so it needs no reserved space.
+/// Nothing writes to a snapshot, so it needs no reserved space. Reserved clusters would hide a backup below them.
 fn target_of(copy: &CopyTask) -> DiskLocation {
     let mut target = copy.target.clone();
-    target.pool.preallocates &= !copy.is_snapshot;
+    target.pool.preallocates &= !copy.is_snapshot && !copy.options.is_instant;
     target
 }
 

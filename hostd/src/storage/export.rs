@@ -4,7 +4,7 @@
 //! first piece, and can continue at any offset.
 
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use berth_backup::TargetContent;
 use berth_hoststorage::StorageError;
@@ -21,8 +21,7 @@ const FILE_NAME: &str = "export.qcow2";
 
 impl Tasks {
     pub(super) fn export(&self, entry: &Entry, location: &DiskLocation) -> Result<()> {
-        entry.monitor.check()?;
-        let path = entry.create_work_dir(&self.config.volumes_dir)?.join(FILE_NAME);
+        let path = self.export_path(entry)?;
         if location.pool.kind.is_for_backups() {
             self.restore(entry, location, TargetContent::Zeros, |size| Ok(Content::create_file(&path, size)?))?;
         } else {
@@ -34,8 +33,17 @@ impl Tasks {
             }
             exported?;
         }
+        Self::offer_export(entry, &path)
+    }
+
+    pub(super) fn export_path(&self, entry: &Entry) -> Result<PathBuf> {
+        entry.monitor.check()?;
+        Ok(entry.create_work_dir(&self.config.volumes_dir)?.join(FILE_NAME))
+    }
+
+    pub(super) fn offer_export(entry: &Entry, path: &Path) -> Result<()> {
         entry.monitor.report("verifying", 0, None);
-        let digest = digest_of_file(&path, &entry.monitor.is_cancelled)?;
+        let digest = digest_of_file(path, &entry.monitor.is_cancelled)?;
         entry.export_digest.get_or_init(|| digest);
         Ok(())
     }

@@ -260,6 +260,9 @@ fn needs_image(work: &Work, digest: Sha256Digest) -> bool {
         | Work::RemoveImages(_)
         | Work::SaveFirmware { .. }
         | Work::Verify { .. }
+        | Work::Stream { .. }
+        | Work::CopyPool(_)
+        | Work::ReadFiles { .. }
         | Work::Delete(_) => false,
     }
 }

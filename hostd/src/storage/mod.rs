@@ -9,9 +9,11 @@ pub(crate) mod ceph;
 mod copy;
 pub(crate) mod disk_faults;
 mod export;
+mod files;
 pub(crate) mod firmware;
 mod guest;
 mod guest_export;
+mod guestfish;
 mod images;
 mod layers;
 mod live;
@@ -22,8 +24,10 @@ mod outcome;
 mod peer_copy;
 mod pool_images;
 mod probe;
+pub mod reader;
 mod record;
 mod search;
+mod stream;
 pub mod tasks;
 mod thin;
 pub(crate) mod transfer;
@@ -153,7 +157,7 @@ impl HostStorage {
         self.prepare(&domain.metadata, VolumeUid(vm.0), &disk, is_new)?;
         self.install_firmware(vm, domain.metadata.stamp, &disk)?;
         moved::unmark_vm_leaving(self.pools.local().directory(), vm)?;
-        Ok((self.volume_file(&disk)?, spare_slots))
+        Ok((self.file_for_guest(vm, &disk)?, spare_slots))
     }
 
     /// What the old host of a VM does before the VM is moved.
@@ -176,7 +180,7 @@ impl HostStorage {
         let location = locate(volume.volume, image, volume.spec.size, locations);
         let disk = self.disk_for_guest(user, &location)?;
         self.prepare(user, volume.volume, &disk, self.is_new(user.vm, &disk)?)?;
-        self.volume_file(&disk)
+        self.file_for_guest(user.vm, &disk)
     }
 
     /// Grows the device of an attached volume. QEMU grows files and RBD images itself.
@@ -200,7 +204,7 @@ impl HostStorage {
             tracing::warn!(%volume, %error, "a restored cluster would not find this disk; the next start tries again");
         }
         self.take_over(user.vm, user.stamp, disk)?;
-        if !is_new {
+        if !is_new && !disk.is_unfilled()? {
             disk.grow()?;
         }
         let DiskLocation { pool, file } = &disk.location;

@@ -50,6 +50,14 @@ pub enum Wait {
     /// An export is no job, so only the locks of the files keep it and a merge apart.
     #[error("another reader or writer of the layers")]
     Layers,
+    /// Nothing ends the filling of a disk that a guest has written to.
+    #[error("the backup: {0}")]
+    Backup(String),
+    /// It fills the disks by itself.
+    #[error("QEMU")]
+    Stream { done: u64, total: u64 },
+    #[error("the VM to run")]
+    Start,
     /// It still holds the work directory.
     #[error("the converter of an earlier attempt")]
     Converter,
@@ -86,11 +94,14 @@ impl Wait {
     pub(super) fn report(&self, monitor: &Monitor) {
         let phase = match self {
             Self::Upload { received, size } => return monitor.report("uploading", *received, Some(*size)),
+            Self::Stream { done, total } => return monitor.report("restoring", *done, Some(*total)),
             Self::Image { digest, .. } => format!("waiting for image {digest}"),
             Self::Libvirt(error) => format!("waiting for libvirt: {error}"),
             Self::Vm
             | Self::Guest(_)
             | Self::Converter
+            | Self::Backup(_)
+            | Self::Start
             | Self::Layers
             | Self::Peer { .. }
             | Self::Pool { .. }

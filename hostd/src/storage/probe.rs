@@ -103,7 +103,8 @@ impl Tasks {
         }
         self.storage.store_ceph_access(probe)?;
         // The probe of a directory writes to it.
-        let state = if matches!(probe.pool.kind, PoolKind::S3 { .. }) || probe.access.access == PoolAccess::ReadOnly {
+        let mut state = if matches!(probe.pool.kind, PoolKind::S3 { .. }) || probe.access.access == PoolAccess::ReadOnly
+        {
             let capabilities = PoolCapabilities { thin: true, ..PoolCapabilities::default() };
             PoolOnHost::Ready { space: StoragePool::default(), capabilities, devices: Vec::new() }
         } else {
@@ -115,6 +116,9 @@ impl Tasks {
                 PoolAccess::Own if probe.may_initialise => repository.write_marker()?,
                 PoolAccess::TakeOver if probe.may_initialise => repository.take_over()?,
                 PoolAccess::Own | PoolAccess::TakeOver | PoolAccess::ReadOnly => repository.check_marker()?,
+            }
+            if let (PoolKind::S3 { .. }, PoolOnHost::Ready { capabilities, .. }) = (&probe.pool.kind, &mut state) {
+                capabilities.health = repository.obstacle_to_freeing()?;
             }
         }
         Ok(state)

@@ -27,9 +27,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::files::OpenBackups;
 use super::images::UploadState;
 use super::outcome::{Outcome, Result};
 use super::probe::LastProbe;
+use super::stream::StreamState;
 use super::{HostStorage, lock};
 use crate::config::Config;
 
@@ -69,13 +71,14 @@ pub struct Tasks {
     pub(super) schedule_thaw: ThawScheduler,
     pub(super) known_pools: Mutex<HashMap<Uid, (PoolRef, LastProbe)>>,
     pub(super) suspect_chunks: SuspectChunks,
-    /// Held by whoever works on the guest of a VM.
+    pub(super) open_backups: OpenBackups,
+    /// Held by whoever works on the guest of a VM, or on the copy of a pool, which has its UID here.
     pub(super) guest_locks: Mutex<HashMap<VmUid, Arc<Mutex<()>>>>,
     /// When the bandwidth limit allows the next bytes to another host.
     pub(super) next_transfer: Mutex<Instant>,
     pub(super) entries: Mutex<HashMap<Uid, Arc<Entry>>>,
     /// Limit how many tasks of each [`Queue`] work at the same time.
-    slots: [Semaphore; 8],
+    slots: [Semaphore; 11],
 }
 
 impl fmt::Debug for Tasks {
@@ -93,6 +96,10 @@ enum Queue {
     Verifications,
     Merges,
     PoolImages,
+    PoolCopies,
+    Files,
+    /// Without a limit, because guests wait for them.
+    Streams,
     Quick,
 }
 
@@ -111,11 +118,16 @@ impl Queue {
                 Self::Quick
             }
             Work::Copy { copies, .. }
-                if copies.iter().all(|copy| copy.shares_layers() && !copy.options.with_memory) =>
+                if copies
+                    .iter()
+                    .all(|copy| copy.options.is_instant || copy.shares_layers() && !copy.options.with_memory) =>
             {
                 Self::Quick
             }
             Work::Merge(_) => Self::Merges,
+            Work::CopyPool(_) => Self::PoolCopies,
+            Work::ReadFiles { .. } => Self::Files,
+            Work::Stream { .. } => Self::Streams,
             Work::Copy { .. } | Work::Export(_) => Self::Copies,
             Work::Verify { .. } => Self::Verifications,
             Work::Delete(disk) if disk.pool.kind.is_for_backups() => Self::Backups,
@@ -136,6 +148,7 @@ pub(super) struct Entry {
     pub(super) export_digest: OnceLock<Sha256Digest>,
     /// Locked while the work directory gets a part of an upload.
     pub(super) upload: Mutex<UploadState>,
+    pub(super) stream: Mutex<StreamState>,
     /// The latest request, which has the freshest tickets.
     request: Mutex<Task>,
     last_use: Mutex<Instant>,
@@ -151,7 +164,12 @@ impl Entry {
     }
 
     fn is_abandoned(&self) -> bool {
-        lock(&self.last_use).elapsed() > TASK_LIFETIME
+        self.silence() > TASK_LIFETIME
+    }
+
+    /// For how long no controller has asked for it.
+    pub(super) fn silence(&self) -> Duration {
+        lock(&self.last_use).elapsed()
     }
 
     /// The task's directory below `parent`, which may not exist.
@@ -171,7 +189,9 @@ impl Tasks {
     /// within a tokio runtime.
     pub fn start(dependencies: Dependencies, credentials: Credentials, schedule_thaw: ThawScheduler) -> Arc<Self> {
         let Dependencies { storage, config, jobs } = dependencies;
-        let slots = std::array::from_fn(|_| Semaphore::new(config.storage_tasks.into()));
+        let slots = std::array::from_fn(|queue| {
+            Semaphore::new(if queue == Queue::Streams as usize { MAX_TASKS } else { config.storage_tasks.into() })
+        });
         let tasks = Arc::new(Self {
             storage,
             config,
@@ -180,6 +200,7 @@ impl Tasks {
             schedule_thaw,
             known_pools: Mutex::default(),
             suspect_chunks: SuspectChunks::default(),
+            open_backups: OpenBackups::default(),
             guest_locks: Mutex::default(),
             next_transfer: Mutex::new(Instant::now()),
             entries: Mutex::default(),
@@ -200,7 +221,7 @@ impl Tasks {
 
     /// Starts a task unless it is known, and waits a moment for its end.
     pub async fn run(self: &Arc<Self>, task: Task) -> TaskStatus {
-        let discards_export = task.is_cancelled && matches!(task.work, Work::Export(_));
+        let discards_export = task.is_cancelled && matches!(task.work, Work::Export(_) | Work::ReadFiles { .. });
         let Some(entry) = self.register(task) else {
             return TaskStatus::Running(Progress { phase: QUEUED.into(), ..Progress::default() });
         };
@@ -235,6 +256,7 @@ impl Tasks {
                 result: watch::Sender::new(None),
                 export_digest: OnceLock::new(),
                 upload: Mutex::new(UploadState::Open),
+                stream: Mutex::default(),
                 request: Mutex::new(task.clone()),
                 last_use: Mutex::new(Instant::now()),
             })
@@ -304,6 +326,9 @@ impl Tasks {
             Work::Delete(disk) => super::layers::remove_with_snapshots(&self.storage.disk(disk)?)?,
             Work::Merge(merge) => return self.merge(entry, merge),
             Work::Export(disk) => self.export(entry, disk)?,
+            Work::Stream { vm, disks } => self.stream(entry, *vm, disks)?,
+            Work::CopyPool(copy) => self.copy_pool(entry, copy)?,
+            Work::ReadFiles { disks, path, is_listing } => self.read_files(entry, disks, path, *is_listing)?,
         }
         Ok(JobResult::Done)
     }
@@ -335,6 +360,7 @@ impl Tasks {
     }
 
     fn remove_expired(&self) {
+        self.open_backups.close_unused();
         let expired: Vec<_> = lock(&self.entries)
             .extract_if(|_, entry| entry.result.borrow().is_some() && entry.is_abandoned())
             .collect();

@@ -435,6 +435,16 @@ impl Disk {
         qemu_img::change_bitmap(&self.path, "--add", name).map(|()| has_parent)
     }
 
+    /// The header then names a file that does not exist, so that nothing takes the disk for a whole one.
+    pub fn mark_unfilled(&self) -> Result<(), StorageError> {
+        qemu_img::set_backing_path(&self.path, Path::new("/its-data-is-still-in-a-backup"), ImageFormat::Raw)?;
+        self.write_sidecar(Sidecar::Unfilled, b"\n")
+    }
+
+    pub fn is_unfilled(&self) -> Result<bool, StorageError> {
+        Ok(!self.is_device() && self.read_sidecar(Sidecar::Unfilled)?.is_some())
+    }
+
     /// Where QEMU keeps overwritten data during a backup.
     pub fn scratch_path(&self) -> PathBuf {
         self.pool.directory().path_of(&scratch_name(self.location.file.id))

@@ -26,6 +26,8 @@ pub enum Sidecar {
     Memory,
     /// Says that the disk is still as it was when that memory was saved.
     Resume,
+    /// Says that a part of the data is still only in a backup.
+    Unfilled,
 }
 
 impl Sidecar {
@@ -39,6 +41,7 @@ impl Sidecar {
             Self::Layered => ".layered",
             Self::Memory => ".memory",
             Self::Resume => ".resume",
+            Self::Unfilled => ".unfilled",
         }
     }
 
@@ -52,7 +55,8 @@ impl Sidecar {
             | Self::Clients
             | Self::Layered
             | Self::Memory
-            | Self::Resume => format!("{disk}{}", self.suffix()),
+            | Self::Resume
+            | Self::Unfilled => format!("{disk}{}", self.suffix()),
         }
     }
 
@@ -64,7 +68,7 @@ impl Sidecar {
     /// Removes the scratch file and the sidecars of a disk, except [`Self::Owner`] and [`Self::Layered`].
     pub(crate) fn remove_all(dir: &dyn Notes, disk: Uid) -> Result<(), StorageError> {
         dir.remove(&scratch_name(disk))?;
-        [Self::Record, Self::Firmware, Self::Clients, Self::Used, Self::Memory, Self::Resume]
+        [Self::Record, Self::Firmware, Self::Clients, Self::Used, Self::Memory, Self::Resume, Self::Unfilled]
             .into_iter()
             .try_for_each(|sidecar| dir.remove(&sidecar.name(disk)))
     }

@@ -13,7 +13,7 @@ use berth_transfer::is_zero;
 use crate::manifest::{Layout, MAX_ATTACHMENT_BYTES, Manifest};
 use crate::nbd::{ChunkStatus, Disk};
 use crate::repository::{Store, load_manifest, lock, manifest_key};
-use crate::{BackupError, BackupId, Control, Export, Parent, Repository, Summary, chunk};
+use crate::{BackupError, BackupId, Changes, Control, Export, Parent, Repository, Summary, chunk};
 
 /// What the threads of a backup share.
 #[derive(Default)]
@@ -28,7 +28,7 @@ struct Collected {
 impl Repository {
     /// Backs up a disk, which must not change meanwhile. A backup with the same ID is replaced.
     ///
-    /// Only changed chunks are read if the parent is whole and the export has its bitmap; otherwise all data is.
+    /// Only changed chunks are read if the parent is whole and its changes are known; otherwise all data is.
     pub fn backup(
         &self,
         id: BackupId,
@@ -41,9 +41,14 @@ impl Repository {
             return Err(BackupError::Invalid("the firmware state is larger than the limit of 16 MiB".to_owned()));
         }
         let store = self.open_for_writing(control.cancel)?;
-        let mut disk = Disk::connect(export, parent.map(|parent| parent.bitmap.as_str()))?;
+        let (bitmap, ranges) = match parent.map(|parent| &parent.changes) {
+            Some(Changes::Bitmap(name)) => (Some(name.as_str()), None),
+            Some(Changes::Ranges(ranges)) => (None, Some(ranges)),
+            None => (None, None),
+        };
+        let mut disk = Disk::connect(export, bitmap)?;
         let layout = Layout::new(disk.size());
-        let parent = match parent.filter(|_| disk.has_bitmap()) {
+        let parent = match parent.filter(|_| disk.has_bitmap() || ranges.is_some()) {
             Some(parent) => usable_parent(&*store, BackupId { backup: parent.backup, ..id }, layout)?,
             None => None,
         };
@@ -53,8 +58,13 @@ impl Repository {
             |parent: &Manifest| parent.chunks.iter().all(|(_, digest)| !marked.contains(&Sha256Digest(*digest)));
         let parent = parent.filter(is_whole);
         let (mut collected, mut to_read) = (Collected::default(), Vec::new());
-        for (index, ChunkStatus { has_data, is_dirty }) in disk.status(layout, control.cancel)?.into_iter().enumerate()
-        {
+        let mut status = disk.status(layout, control.cancel)?;
+        for range in ranges.into_iter().flatten().filter(|range| range.start < range.end.min(layout.size)) {
+            for chunk in &mut status[layout.index(range.start)..=layout.index(range.end.min(layout.size) - 1)] {
+                chunk.is_dirty = true;
+            }
+        }
+        for (index, ChunkStatus { has_data, is_dirty }) in status.into_iter().enumerate() {
             let unchanged =
                 parent.as_ref().filter(|parent| !is_dirty && parent.layout.length(index) == layout.length(index));
             match unchanged.map(|parent| parent.chunk(index)) {

@@ -7,7 +7,7 @@ use berth_model::{Timestamp, Uid};
 use crate::repository::{NEVER_CANCELLED, Store};
 use crate::{BackupError, Repository};
 
-const DESCRIPTION: &str = "description";
+pub(crate) const DESCRIPTION: &str = "description";
 
 impl Repository {
     /// Returns the files that the action has read.

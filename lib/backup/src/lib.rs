@@ -9,6 +9,7 @@
 mod backup;
 mod catalog;
 mod chunk;
+mod copy;
 mod credentials;
 mod damage;
 mod device;
@@ -21,6 +22,7 @@ mod nbd;
 mod repository;
 mod restore;
 mod s3;
+mod serve;
 mod server;
 mod states;
 mod verify;
@@ -40,6 +42,7 @@ pub use crate::damage::SuspectChunks;
 pub use crate::device::copy_to_device;
 pub use crate::encryption::Key;
 pub use crate::repository::{Location, Repository};
+pub use crate::serve::ServedBackup;
 pub use crate::server::{Access, NbdServer};
 pub use crate::states::SavedState;
 
@@ -47,8 +50,16 @@ pub use crate::states::SavedState;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Parent {
     pub backup: Uid,
-    /// The dirty bitmap that has recorded every write since that backup.
-    pub bitmap: String,
+    pub changes: Changes,
+}
+
+/// What covers every write since a backup.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Changes {
+    /// The name of a dirty bitmap of the export.
+    Bitmap(String),
+    /// Offsets in the disk.
+    Ranges(Vec<std::ops::Range<u64>>),
 }
 
 /// A disk that an NBD server offers on a unix socket.

@@ -29,42 +29,44 @@ const KEPT_STATUS_REQUEST_BYTES: u64 = 32 << 20;
 /// The smallest run of zeros that a restore leaves unallocated: a qcow2 cluster.
 pub(crate) const HOLE_BYTES: usize = 64 << 10;
 
-const GREETING: &[u8] = b"NBDMAGICIHAVEOPT";
+pub(crate) const GREETING: &[u8] = b"NBDMAGICIHAVEOPT";
 const FIXED_NEWSTYLE: u32 = 1;
-const REQUEST_MAGIC: u32 = 0x2560_9513;
+pub(crate) const REQUEST_MAGIC: u32 = 0x2560_9513;
 const ALLOCATION_CONTEXT: &str = "base:allocation";
 const STATE_ZERO: u32 = 2;
 const STATE_DIRTY: u32 = 1;
 
-mod option {
-    pub(super) const MAGIC: &[u8] = b"IHAVEOPT";
-    pub(super) const GO: u32 = 7;
-    pub(super) const STRUCTURED_REPLY: u32 = 8;
-    pub(super) const SET_META_CONTEXT: u32 = 10;
-    pub(super) const REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
-    pub(super) const ACK: u32 = 1;
-    pub(super) const FIRST_ERROR: u32 = 1 << 31;
-    pub(super) const INFO_EXPORT: u16 = 0;
+pub(crate) mod option {
+    pub(crate) const MAGIC: &[u8] = b"IHAVEOPT";
+    pub(crate) const GO: u32 = 7;
+    pub(crate) const STRUCTURED_REPLY: u32 = 8;
+    pub(crate) const SET_META_CONTEXT: u32 = 10;
+    pub(crate) const REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
+    pub(crate) const ACK: u32 = 1;
+    pub(crate) const INFO: u32 = 3;
+    pub(crate) const UNSUPPORTED: u32 = FIRST_ERROR + 1;
+    pub(crate) const FIRST_ERROR: u32 = 1 << 31;
+    pub(crate) const INFO_EXPORT: u16 = 0;
 }
 
-mod command {
-    pub(super) const READ: u16 = 0;
-    pub(super) const WRITE: u16 = 1;
-    pub(super) const DISCONNECT: u16 = 2;
-    pub(super) const FLUSH: u16 = 3;
-    pub(super) const WRITE_ZEROES: u16 = 6;
-    pub(super) const BLOCK_STATUS: u16 = 7;
+pub(crate) mod command {
+    pub(crate) const READ: u16 = 0;
+    pub(crate) const WRITE: u16 = 1;
+    pub(crate) const DISCONNECT: u16 = 2;
+    pub(crate) const FLUSH: u16 = 3;
+    pub(crate) const WRITE_ZEROES: u16 = 6;
+    pub(crate) const BLOCK_STATUS: u16 = 7;
 }
 
-mod reply {
-    pub(super) const SIMPLE_MAGIC: u32 = 0x6744_6698;
-    pub(super) const STRUCTURED_MAGIC: u32 = 0x668e_33ef;
-    pub(super) const FLAG_DONE: u16 = 1;
-    pub(super) const NONE: u16 = 0;
-    pub(super) const DATA: u16 = 1;
-    pub(super) const HOLE: u16 = 2;
-    pub(super) const BLOCK_STATUS: u16 = 5;
-    pub(super) const FIRST_ERROR: u16 = 1 << 15;
+pub(crate) mod reply {
+    pub(crate) const SIMPLE_MAGIC: u32 = 0x6744_6698;
+    pub(crate) const STRUCTURED_MAGIC: u32 = 0x668e_33ef;
+    pub(crate) const FLAG_DONE: u16 = 1;
+    pub(crate) const NONE: u16 = 0;
+    pub(crate) const DATA: u16 = 1;
+    pub(crate) const HOLE: u16 = 2;
+    pub(crate) const BLOCK_STATUS: u16 = 5;
+    pub(crate) const FIRST_ERROR: u16 = 1 << 15;
 }
 
 #[derive(Clone, Copy, Default)]
@@ -312,7 +314,7 @@ impl Drop for Disk {
     }
 }
 
-fn with_length(data: &[u8]) -> Vec<u8> {
+pub(crate) fn with_length(data: &[u8]) -> Vec<u8> {
     [&u32::try_from(data.len()).expect("names are short").to_be_bytes(), data].concat()
 }
 

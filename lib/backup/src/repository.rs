@@ -58,7 +58,7 @@ pub(crate) trait Store {
     fn chunk_name(&self, data: &[u8]) -> Sha256Digest {
         chunk::sha256(data)
     }
-    /// Removes empty directories below a prefix, if the store has directories.
+    /// Removes what deletions have left below a prefix: empty directories, or hidden versions.
     fn prune(&self, _prefix: &str) {}
 }
 
@@ -96,6 +96,12 @@ impl Repository {
     pub fn describe(&self, id: BackupId) -> Result<Description, BackupError> {
         let (manifest, sha256) = load_manifest(&*self.open(&NEVER_CANCELLED)?, id)?;
         Ok(Description { size: Bytes(manifest.layout.size), attachment: manifest.attachment, sha256 })
+    }
+
+    /// Why the last deletion has freed no space in a bucket that keeps versions; empty if it has.
+    pub fn obstacle_to_freeing(&self) -> Result<String, BackupError> {
+        let note = self.connect_plain(&NEVER_CANCELLED)?.get(crate::s3::KEPT_VERSIONS)?.unwrap_or_default();
+        Ok(String::from_utf8_lossy(&note).into_owned())
     }
 
     /// Removes a backup if it exists, and then everything in its series that no other backup uses.
@@ -159,27 +165,37 @@ impl Repository {
         cancel: &AtomicBool,
         process: impl Fn(&dyn Store, &T) -> Result<(), BackupError> + Sync,
     ) -> Result<(), BackupError> {
-        let (next, first_error) = (AtomicUsize::new(0), Mutex::new(None));
-        let work = || {
-            let store = self.connect(cancel)?;
-            while !cancel.load(Ordering::Relaxed) {
-                let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) else { return Ok(()) };
-                process(&*store, item)?;
-            }
-            Err(BackupError::Cancelled)
-        };
-        std::thread::scope(|scope| {
-            for _ in 0..items.len().clamp(1, THREADS) {
-                scope.spawn(|| {
-                    if let Err(error) = work() {
-                        next.store(items.len(), Ordering::Relaxed);
-                        lock(&first_error).get_or_insert(error);
-                    }
-                });
-            }
-        });
-        lock(&first_error).take().map_or(Ok(()), Err)
+        in_parallel_with(items, cancel, || self.connect(cancel), |store, item| process(&**store, item))
     }
+}
+
+/// Like [`Repository::in_parallel`], with any connections.
+pub(crate) fn in_parallel_with<T: Sync, C>(
+    items: &[T],
+    cancel: &AtomicBool,
+    connect: impl Fn() -> Result<C, BackupError> + Sync,
+    process: impl Fn(&C, &T) -> Result<(), BackupError> + Sync,
+) -> Result<(), BackupError> {
+    let (next, first_error) = (AtomicUsize::new(0), Mutex::new(None));
+    let work = || {
+        let connection = connect()?;
+        while !cancel.load(Ordering::Relaxed) {
+            let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) else { return Ok(()) };
+            process(&connection, item)?;
+        }
+        Err(BackupError::Cancelled)
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..items.len().clamp(1, THREADS) {
+            scope.spawn(|| {
+                if let Err(error) = work() {
+                    next.store(items.len(), Ordering::Relaxed);
+                    lock(&first_error).get_or_insert(error);
+                }
+            });
+        }
+    });
+    lock(&first_error).take().map_or(Ok(()), Err)
 }
 
 /// Ignores poisoning: the panic of a thread ends the operation when the threads are joined.

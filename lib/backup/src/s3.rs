@@ -2,6 +2,8 @@
 //!
 //! Each request is a plain read, write or deletion of one key, so it can be repeated after any transient failure.
 
+mod versions;
+
 use std::cell::Cell;
 use std::sync::atomic::AtomicBool;
 
@@ -26,6 +28,9 @@ const CONTENT_MD5: &str = "content-md5";
 /// As much as S3 tolerates between two clocks.
 const SIGNATURE_SECONDS: u64 = 900;
 
+/// Exists while deletions free no space, and says why.
+pub(crate) const KEPT_VERSIONS: &str = "notes/kept-versions";
+
 pub(crate) struct Bucket<'a> {
     client: Client<'a>,
     url: Url,
@@ -33,8 +38,12 @@ pub(crate) struct Bucket<'a> {
     path: String,
     /// Whether the host name has the bucket; none until that is known.
     is_in_host: Cell<Option<bool>>,
+    /// Whether the answer to a deletion has shown that the object was only hidden.
+    keeps_versions: Cell<bool>,
     region: &'a str,
     credentials: &'a Credentials,
+    http: &'a HttpSettings,
+    cancel: &'a AtomicBool,
 }
 
 impl<'a> Bucket<'a> {
@@ -61,6 +70,9 @@ impl<'a> Bucket<'a> {
             url,
             path,
             is_in_host,
+            keeps_versions: Cell::new(false),
+            http,
+            cancel,
             region: if region.is_empty() { "us-east-1" } else { region },
             credentials,
         })
@@ -98,7 +110,7 @@ impl<'a> Bucket<'a> {
         }
         let code = error_code(&body);
         let remedy = match (status.as_u16(), code.as_str()) {
-            (404, "NoSuchKey") => return Ok(None),
+            (404, "NoSuchKey" | "NoSuchVersion") => return Ok(None),
             (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => {
                 return Err(BackupError::NoSpace(format!("the store {}", redacted(&self.url))));
             }
@@ -110,7 +122,7 @@ impl<'a> Bucket<'a> {
             (401 | 403, _) => "check the keys in the secret, their rights, and the host's clock",
             _ => "check the pool's URL and region",
         };
-        let action = if query.is_empty() { method.to_str() } else { "a listing" };
+        let action = if matches!(method, Method::Get) && !query.is_empty() { "a listing" } else { method.to_str() };
         Err(self.error(&format!("the server answered {status} ({code}) to {action}; {remedy}")))
     }
 
@@ -142,8 +154,17 @@ impl<'a> Bucket<'a> {
             // S3 demands it also for an empty object.
             headers.insert(CONTENT_LENGTH, body.len().into());
         }
+        let is_deletion = matches!(method, Method::Delete);
         let method = method.to_str().parse().expect("S3 uses standard methods");
         let response = self.client.send(method, &signed, headers, body.clone())?;
+        if is_deletion
+            && ["x-amz-delete-marker", "x-amz-version-id"]
+                .into_iter()
+                .filter_map(|name| response.header(name))
+                .any(|value| !matches!(value, "false" | "null" | ""))
+        {
+            self.keeps_versions.set(true);
+        }
         let (status, is_transient) = (response.status(), response.is_transient_failure());
         let body = response.bytes(MAX_OBJECT_BYTES)?;
         if is_transient
@@ -198,6 +219,12 @@ impl Store for Bucket<'_> {
         })?;
         Ok(Timestamp::from_millis(time.and_then(|time| time.as_millisecond().try_into().ok()).unwrap_or_default()))
     }
+
+    fn prune(&self, prefix: &str) {
+        if self.keeps_versions.get() {
+            self.free_hidden_versions(prefix);
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -226,6 +253,14 @@ impl Bucket<'_> {
         }
     }
 
+    /// The address of the bucket, and what it has before each of our keys.
+    fn bucket_and_base(&self, is_in_host: bool) -> (Url, &str) {
+        let (bucket, base) = self.path.split_once('/').filter(|_| !is_in_host).unwrap_or(("", &self.path));
+        let mut url = self.url.clone();
+        url.set_path(bucket);
+        (url, base)
+    }
+
     /// Anything unexpected is an error: after an incomplete list of manifests, chunks in use would be deleted.
     fn list_pages(
         &self,
@@ -235,9 +270,8 @@ impl Bucket<'_> {
         visit: &mut dyn FnMut(&str, Node<'_, '_>),
     ) -> Result<(), BackupError> {
         let invalid = || self.error("its list of objects is invalid; check that it supports ListObjectsV2");
-        let (bucket, base) = self.path.split_once('/').filter(|_| !is_in_host).unwrap_or(("", &self.path));
-        let (mut url, full_prefix) = (self.url.clone(), format!("{base}{prefix}"));
-        url.set_path(bucket);
+        let (url, base) = self.bucket_and_base(is_in_host);
+        let full_prefix = format!("{base}{prefix}");
         let (delimiter, element, name) = match entries {
             Entries::Objects => (None, "Contents", "Key"),
             Entries::Directories => (Some(("delimiter", "/")), "CommonPrefixes", "Prefix"),

@@ -9,7 +9,7 @@ use berth_model::storage::StatePart;
 use crate::repository::{NEVER_CANCELLED, Store};
 use crate::{BackupError, Repository};
 
-const LAST_SUFFIX: &str = "-last";
+pub(crate) const LAST_SUFFIX: &str = "-last";
 
 /// A complete state in a pool.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -26,6 +26,7 @@ pub mod network_object;
 pub mod pool;
 pub mod preference;
 pub mod project;
+pub mod restore;
 pub mod secret;
 pub mod snapshot;
 pub mod spec;

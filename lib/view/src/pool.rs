@@ -7,7 +7,7 @@ use berth_proto::v1;
 use serde::{Deserialize, Serialize};
 
 use super::{API_VERSION, MetaView};
-use crate::spec::{ByteAmount, POOL_KINDS, ScheduleSpec};
+use crate::spec::{ByteAmount, Interval, POOL_KINDS, ScheduleSpec};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
@@ -57,6 +57,46 @@ pub struct PoolSpecView {
     /// In a manifest, none leaves them as they are.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedules: Option<Vec<ScheduleSpec>>,
+    /// In a manifest, none leaves a copy as it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy: Option<CopySpecView>,
+}
+
+/// How a backup pool follows another one.
+#[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct CopySpecView {
+    pub of: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_deleted: Option<Interval>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bandwidth: Option<ByteAmount>,
+}
+
+impl CopySpecView {
+    /// With the present values for those that it does not name.
+    #[must_use]
+    pub fn or(self, present: Option<&Self>) -> Self {
+        let keep_deleted = self.keep_deleted.or_else(|| present?.keep_deleted);
+        Self { keep_deleted, bandwidth: self.bandwidth.or_else(|| present?.bandwidth), ..self }
+    }
+}
+
+impl From<CopySpecView> for v1::PoolCopySettings {
+    fn from(CopySpecView { of, keep_deleted, bandwidth }: CopySpecView) -> Self {
+        Self {
+            source: of,
+            keep_deleted_ms: keep_deleted.map(|span| span.0),
+            bandwidth_bytes: bandwidth.map_or(0, u64::from),
+        }
+    }
+}
+
+impl From<v1::PoolCopySettings> for CopySpecView {
+    fn from(v1::PoolCopySettings { source, keep_deleted_ms, bandwidth_bytes }: v1::PoolCopySettings) -> Self {
+        let bandwidth = (bandwidth_bytes > 0).then_some(ByteAmount(Bytes(bandwidth_bytes)));
+        Self { of: source, keep_deleted: keep_deleted_ms.map(Interval), bandwidth }
+    }
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -64,7 +104,7 @@ pub struct PoolSpecView {
 pub struct PoolStatusView {
     pub shared: bool,
     pub ready_hosts: u32,
-    /// What Ceph says about itself.
+    /// What Ceph says about itself, or why a bucket frees no space.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub health: String,
     #[serde(flatten)]
@@ -83,6 +123,11 @@ pub struct PoolStatusView {
     /// Why it does not have these images of its disks yet, by digest.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub missing_images: BTreeMap<String, String>,
+    /// A copy has everything that its source had at this time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy_complete_at: Option<String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub copy_failure: String,
 }
 
 #[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq)]
@@ -152,6 +197,7 @@ impl PoolSpecView {
             access,
             key,
             schedules,
+            copy,
         } = self.clone();
         let is_for_backups = self.is_for_backups();
         if !POOL_KINDS.contains(&kind.as_str()) {
@@ -177,6 +223,7 @@ impl PoolSpecView {
             ("witness", "--witness", witness.is_some(), kind == "block" && witness.is_some()),
             ("access", "--read-only or --take-over", access.is_some(), is_for_backups && access.is_some()),
             ("key", "--key-secret", key.is_some(), is_for_backups && key.is_some()),
+            ("copy", "--copy-of", copy.is_some(), is_for_backups && copy.is_some()),
             ("schedules", "schedules", schedules.is_some(), is_for_backups && schedules.is_some()),
         ];
         if let Some((field, option, is_set, _)) =
@@ -198,6 +245,7 @@ impl PoolSpecView {
             witness_lun: witness.unwrap_or_default(),
             access: access.unwrap_or_default(),
             key: key.unwrap_or_default(),
+            copy: copy.map(Into::into),
             schedules: schedules.into_iter().flatten().map(Into::into).collect(),
         })
     }
@@ -216,6 +264,7 @@ impl From<v1::StoragePoolSpec> for PoolSpecView {
             access,
             key,
             schedules,
+            copy,
             monitors,
             user,
             preallocate,
@@ -245,6 +294,7 @@ impl From<v1::StoragePoolSpec> for PoolSpecView {
             witness,
             access,
             key,
+            copy: copy.map(Into::into),
             schedules: (!schedules.is_empty()).then(|| schedules.into_iter().map(Into::into).collect()),
         }
     }
@@ -279,6 +329,8 @@ impl From<v1::StoragePool> for PoolView {
             health,
             withheld,
             missing_images,
+            copy_complete_at_ms,
+            copy_failure,
         } = wire;
         let missing_images = missing_images.into_iter().map(|image| (image.sha256, image.reason)).collect();
         let state_saved_at =
@@ -290,6 +342,8 @@ impl From<v1::StoragePool> for PoolView {
             metadata: meta.into(),
             spec: spec.unwrap_or_default().into(),
             status: PoolStatusView {
+                copy_complete_at: copy_complete_at_ms.map(|at| Timestamp::from_millis(at).to_string()),
+                copy_failure,
                 shared,
                 ready_hosts,
                 health,

@@ -43,6 +43,8 @@ pub struct SnapshotStatusView {
     /// The present name of its VM, if that is another one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub renamed_to: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub excluded_volumes: Vec<String>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -100,6 +102,7 @@ impl From<v1::Snapshot> for SnapshotView {
             verified_at_ms,
             present_vm,
             with_memory,
+            excluded_volumes,
         } = wire;
         let verified_at = verified_at_ms.map(Timestamp::from_millis);
         let disks = disks.into_iter().map(Into::into).collect();
@@ -109,7 +112,15 @@ impl From<v1::Snapshot> for SnapshotView {
             kind: "Snapshot",
             metadata: meta.into(),
             spec: SnapshotSpecView { vm, backup, memory: with_memory, schedule },
-            status: SnapshotStatusView { ready, consistency, consistency_reason, verified_at, disks, renamed_to },
+            status: SnapshotStatusView {
+                ready,
+                consistency,
+                consistency_reason,
+                verified_at,
+                disks,
+                renamed_to,
+                excluded_volumes,
+            },
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{BackupSchedule, PoolRef, Retention, SecretRef};
 use crate::session::UserData;
-use crate::{Bytes, Name, TimeZone, Timestamp, Uid};
+use crate::{Bytes, Millis, Name, TimeZone, Timestamp, Uid};
 
 /// What a cluster may do with the location of a pool.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -44,6 +44,44 @@ pub struct PoolBackups {
     pub state_saved_at: BTreeMap<Name, Timestamp>,
     /// From the creation of a pool at the location of another one until the cluster lists all its backups.
     pub is_being_read: bool,
+    /// Set while it only gets the backups of another pool. The state lists none of them.
+    pub copy: Option<PoolCopy>,
+}
+
+/// How a pool follows another one (decision 46).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CopySettings {
+    pub source: Name,
+    /// How long it keeps what the source no longer has.
+    pub keeps_deleted: Millis,
+    /// Per second.
+    pub bandwidth: Option<Bytes>,
+}
+
+impl CopySettings {
+    /// Time to notice a mistake.
+    pub const DEFAULT_KEEPS_DELETED: Millis = Millis::seconds(7 * 86_400);
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PoolCopy {
+    pub settings: CopySettings,
+    /// It has everything that the source had at this time.
+    pub complete_at: Option<Timestamp>,
+    /// Why the last pass has failed; empty if it has not.
+    pub failure: String,
+}
+
+/// One pass of copying. Its task has the secret and the access of the source.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PoolCopyTask {
+    pub source: PoolRef,
+    pub target: PoolRef,
+    pub target_secret: Option<UserData>,
+    /// None while the leader doubts its clock. Nothing is deleted then.
+    pub now: Option<Timestamp>,
+    pub keeps_deleted: Millis,
+    pub bandwidth: Option<Bytes>,
 }
 
 /// Snapshots, and backups of release 0.2, have the default.
@@ -57,6 +95,8 @@ pub struct BackupFacts {
     pub verified_at: Option<Timestamp>,
     /// Whether it is a disk that was found in the pool without a description.
     pub is_bare: bool,
+    /// Volumes of its VM that it does not have.
+    pub excluded: Vec<Name>,
 }
 
 /// How a host opens a pool for backups.
@@ -134,6 +174,8 @@ pub enum BackupAction {
     SaveState(StatePart),
     /// About the backups of etcd of the guest cluster with this UID.
     Etcd(Uid, EtcdAction),
+    /// Counts the data of these disks, and reads some of it to find out how fast the pool is.
+    Measure(Vec<BackupId>),
 }
 
 /// A backup of etcd is its parts and its description, which is written last. Only controllers read their contents.
@@ -188,6 +230,9 @@ pub struct BackupAnswer {
     pub found: Vec<FoundBackup>,
     /// What an [`EtcdAction`] has read.
     pub files: Vec<UserData>,
+    /// Of each measured disk, without its empty parts.
+    pub data_bytes: Vec<u64>,
+    pub bytes_per_second: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

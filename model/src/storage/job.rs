@@ -68,6 +68,12 @@ pub enum JobAction {
         /// The volume in the tree.
         volume: Option<VolumeUid>,
     },
+    /// Copies the data of a backup into disks that their VM already uses (decision 47). It runs wherever that VM is, and
+    /// cannot fail.
+    Stream {
+        /// Each with its backup.
+        volumes: Vec<(VolumeUid, DiskFile)>,
+    },
 }
 
 /// For snapshots, and restores from them.
@@ -77,6 +83,8 @@ pub struct CopyOptions {
     pub with_memory: bool,
     /// Whether a snapshot that shares its blocks goes without a checksum, for which all of them would be read.
     pub is_quick: bool,
+    /// Whether the disks of a restored VM stay empty, for a [`JobAction::Stream`].
+    pub is_instant: bool,
 }
 
 /// One disk that a job writes.
@@ -144,6 +152,15 @@ impl Job {
         matches!(self.action, JobAction::Merge { .. })
     }
 
+    pub const fn is_stream(&self) -> bool {
+        matches!(self.action, JobAction::Stream { .. })
+    }
+
+    /// Empty for any other job than a [`JobAction::Stream`].
+    pub fn streamed_volumes(&self) -> &[(VolumeUid, DiskFile)] {
+        if let JobAction::Stream { volumes } = &self.action { volumes } else { &[] }
+    }
+
     /// The file of a job that only removes one.
     pub const fn deleted_file(&self) -> Option<&DiskFile> {
         if let JobAction::Delete { file } = &self.action { Some(file) } else { None }
@@ -166,7 +183,8 @@ impl Job {
         let copied = self.copies.iter().flat_map(|copy| [copy.source_volume, copy.target_volume]).flatten();
         let new_vm = if let JobAction::Fill { new_vm } = self.action { new_vm } else { None };
         let merged = if let JobAction::Merge { volume, .. } = self.action { volume } else { None };
-        copied.chain(merged).chain(self.vm.into_iter().chain(new_vm).map(|vm| VolumeUid(vm.0)))
+        let streamed = self.streamed_volumes().iter().map(|(volume, _)| *volume);
+        copied.chain(merged).chain(streamed).chain(self.vm.into_iter().chain(new_vm).map(|vm| VolumeUid(vm.0)))
     }
 
     /// Files that it reads, writes or removes.
@@ -176,6 +194,7 @@ impl Job {
             JobAction::Merge { removed, .. } => removed,
             _ => &[],
         };
-        self.copies.iter().flat_map(|copy| copy.source.iter().chain([&copy.target])).chain(deleted)
+        let streamed = self.streamed_volumes().iter().map(|(_, backup)| backup);
+        self.copies.iter().flat_map(|copy| copy.source.iter().chain([&copy.target])).chain(deleted).chain(streamed)
     }
 }

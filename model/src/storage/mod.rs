@@ -18,7 +18,7 @@ mod task;
 
 pub use backup::{
     BackupAccess, BackupAction, BackupAnswer, BackupCall, BackupDescription, BackupFacts, BackupId, BackupOptions,
-    EtcdAction, FoundBackup, PoolAccess, PoolBackups, StatePart,
+    CopySettings, EtcdAction, FoundBackup, PoolAccess, PoolBackups, PoolCopy, PoolCopyTask, StatePart,
 };
 pub use checksum::{Algorithm, Checksum, ChecksumError};
 pub use file::{CopyMethod, DiskFile, DiskLocation, InTree, Provenance, VmStorage, VolumeRole, VolumeStorage};

@@ -204,6 +204,11 @@ impl Pool {
         self.images.get(&digest) == Some(&ImageInPool::Stored)
     }
 
+    /// The pool whose backups it gets.
+    pub fn copy_source(&self) -> Option<&Name> {
+        self.backups.copy.as_ref().map(|copy| &copy.settings.source)
+    }
+
     pub fn is_read_only(&self) -> bool {
         self.backups.access == PoolAccess::ReadOnly
     }
@@ -250,7 +255,7 @@ pub struct PoolCapabilities {
     /// Whether only written blocks take space.
     pub thin: bool,
     pub direct_io: bool,
-    /// What Ceph says about itself, such as `HEALTH_WARN: OSD_DOWN`; empty for other kinds.
+    /// What Ceph says about itself, such as `HEALTH_WARN: OSD_DOWN`, or why a bucket frees no space.
     pub health: String,
     pub locks: LockRelease,
 }

@@ -44,6 +44,7 @@ pub struct Retention {
     pub daily: u32,
     pub weekly: u32,
     pub monthly: u32,
+    pub yearly: u32,
 }
 
 impl BackupSchedule {
@@ -101,8 +102,8 @@ impl BackupSchedule {
 impl Retention {
     /// 0 without rules.
     pub fn most_kept(self) -> u64 {
-        let Self { last, daily, weekly, monthly } = self;
-        [last, daily, weekly, monthly].map(u64::from).iter().sum()
+        let Self { last, daily, weekly, monthly, yearly } = self;
+        [last, daily, weekly, monthly, yearly].map(u64::from).iter().sum()
     }
 
     /// For each of these times, which are sorted newest first: whether its backup stays. The first always does.
@@ -114,6 +115,7 @@ impl Retention {
         keep_newest_of_periods(&mut kept, &times, self.daily, day);
         keep_newest_of_periods(&mut kept, &times, self.weekly, |time| (day(time) + DAYS_SINCE_MONDAY) / 7);
         keep_newest_of_periods(&mut kept, &times, self.monthly, Timestamp::year_and_month);
+        keep_newest_of_periods(&mut kept, &times, self.yearly, |time| time.year_and_month().0);
         kept
     }
 }
@@ -167,6 +169,12 @@ mod tests {
         assert_eq!(kept(Retention { last: 2, daily: 2, ..none }), ["03-04T12", "03-04T00", "03-03T12"]);
         assert_eq!(kept(Retention { weekly: 3, ..none }), ["03-04T12", "03-01T12", "02-22T12"]);
         assert_eq!(kept(Retention { monthly: 3, ..none }), ["03-04T12", "02-28T12", "01-31T12"]);
+        let new_year = in_2026("01-01T00:00");
+        let times = [0, 1, 365, 366, 731, 732].map(|days| new_year.minus(Millis(days * DAY)));
+        assert_eq!(
+            Retention { yearly: 3, ..none }.keeps(&times, &TimeZone::UTC),
+            [true, true, false, true, false, false]
+        );
     }
 
     #[test]

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use ipnet::IpNet;
 
 use super::{
-    BackupAccess, BackupOptions, Checksum, CopyOptions, DiskLocation, DiskOwner, ImageSource, JobResult, PoolRef,
+    BackupAccess, BackupOptions, Checksum, CopyOptions, DiskLocation, DiskOwner, ImageSource, JobResult, PoolCopyTask,
+    PoolRef,
 };
 use crate::image::Sha256Digest;
 use crate::session::UserData;
@@ -57,6 +58,19 @@ pub enum Work {
     /// With a file that is known to be in a tree of layers, all snapshots in that tree are removed.
     Delete(DiskLocation),
     Merge(MergeTask),
+    /// See [`super::JobAction::Stream`].
+    Stream {
+        vm: VmUid,
+        /// Each disk with its backup.
+        disks: Vec<(DiskLocation, DiskLocation)>,
+    },
+    CopyPool(PoolCopyTask),
+    /// Like an export, but of a file or directory in these disks of a backup, or of its listing.
+    ReadFiles {
+        disks: Vec<DiskLocation>,
+        path: Vec<u8>,
+        is_listing: bool,
+    },
     /// Writes a disk with its image into one qcow2 file, which a controller can then read.
     Export(DiskLocation),
     /// Reads these disks of a backup, at most at this rate per second. Fails if one is damaged.

@@ -3,9 +3,9 @@
 use berth_model::session::UserData;
 use berth_model::storage::{
     BackupAccess, BackupAction, BackupAnswer, BackupCall, BackupDescription, BackupId, EtcdAction, FoundBackup,
-    PoolAccess, Retention, StatePart,
+    PoolAccess, PoolCopyTask, Retention, StatePart,
 };
-use berth_model::{Bytes, TimeZone, Timestamp, Uid};
+use berth_model::{Bytes, Millis, TimeZone, Timestamp, Uid};
 
 use super::host_storage::{parse_optional, to_text};
 use super::{ConvertError, convert_each, convert_optional, convert_required, each_to_wire, parse_field};
@@ -14,14 +14,14 @@ use crate::v1::host_backup_call::Action;
 use crate::v1::host_etcd_call::Action as WireEtcdAction;
 
 impl From<Retention> for v1::BackupRetention {
-    fn from(Retention { last, daily, weekly, monthly }: Retention) -> Self {
-        Self { last, daily, weekly, monthly }
+    fn from(Retention { last, daily, weekly, monthly, yearly }: Retention) -> Self {
+        Self { last, daily, weekly, monthly, yearly: (yearly > 0).then_some(yearly) }
     }
 }
 
 impl From<v1::BackupRetention> for Retention {
-    fn from(v1::BackupRetention { last, daily, weekly, monthly }: v1::BackupRetention) -> Self {
-        Self { last, daily, weekly, monthly }
+    fn from(v1::BackupRetention { last, daily, weekly, monthly, yearly }: v1::BackupRetention) -> Self {
+        Self { last, daily, weekly, monthly, yearly: yearly.unwrap_or_default() }
     }
 }
 
@@ -93,6 +93,9 @@ impl From<&BackupCall> for v1::HostBackupCall {
             BackupAction::Read { disks, with_seed } => {
                 Action::Read(v1::HostBackupRead { disks: each_to_wire(disks), with_seed: *with_seed })
             }
+            BackupAction::Measure(disks) => {
+                Action::Measure(v1::HostBackupRead { disks: each_to_wire(disks), with_seed: false })
+            }
             BackupAction::Describe(description) => Action::Describe(description.into()),
             BackupAction::Etcd(cluster, action) => Action::Etcd(etcd_call_to_wire(*cluster, action)),
             BackupAction::SaveState(StatePart { series, saved_at, index, data, retention, time_zone }) => {
@@ -121,6 +124,7 @@ impl TryFrom<v1::HostBackupCall> for BackupCall {
                 BackupAction::Read { disks: convert_each(disks, "disks")?, with_seed }
             }
             Action::Describe(description) => BackupAction::Describe(description.try_into()?),
+            Action::Measure(read) => BackupAction::Measure(convert_each(read.disks, "disks")?),
             Action::Etcd(call) => etcd_call_from_wire(call)?,
             Action::SaveState(v1::HostStatePart { series, saved_at_ms, index, data, retention, time_zone }) => {
                 BackupAction::SaveState(StatePart {
@@ -199,7 +203,7 @@ impl TryFrom<v1::HostFoundBackup> for FoundBackup {
 }
 
 impl From<&BackupAnswer> for v1::HostBackupAnswer {
-    fn from(BackupAnswer { listed, next, found, files }: &BackupAnswer) -> Self {
+    fn from(BackupAnswer { listed, next, found, files, data_bytes, bytes_per_second }: &BackupAnswer) -> Self {
         let listed = listed
             .iter()
             .map(|(id, is_described)| v1::HostListedBackup { id: Some(id.into()), is_described: *is_described });
@@ -207,6 +211,8 @@ impl From<&BackupAnswer> for v1::HostBackupAnswer {
             listed: listed.collect(),
             next: to_text(*next),
             found: each_to_wire(found),
+            data_bytes: data_bytes.clone(),
+            bytes_per_second: *bytes_per_second,
             files: files.iter().map(|file| file.0.clone()).collect(),
         }
     }
@@ -216,14 +222,45 @@ impl TryFrom<v1::HostBackupAnswer> for BackupAnswer {
     type Error = ConvertError;
 
     fn try_from(
-        v1::HostBackupAnswer { listed, next, found, files }: v1::HostBackupAnswer,
+        v1::HostBackupAnswer { listed, next, found, files, data_bytes, bytes_per_second }: v1::HostBackupAnswer,
     ) -> Result<Self, ConvertError> {
         let listed = listed.into_iter().map(|disk| Ok((convert_required(disk.id, "listed.id")?, disk.is_described)));
         Ok(Self {
             listed: listed.collect::<Result<_, ConvertError>>()?,
             next: parse_optional(next, "next")?,
             found: convert_each(found, "found")?,
+            data_bytes,
+            bytes_per_second,
             files: files.into_iter().map(UserData).collect(),
+        })
+    }
+}
+
+impl From<&PoolCopyTask> for v1::HostPoolCopy {
+    fn from(PoolCopyTask { source, target, target_secret, now, keeps_deleted, bandwidth }: &PoolCopyTask) -> Self {
+        Self {
+            source: Some(source.into()),
+            target: Some(target.into()),
+            target_secret: target_secret.clone().map(|secret| secret.0),
+            now_ms: now.map(Timestamp::as_millis),
+            keeps_deleted_ms: keeps_deleted.0,
+            bandwidth_bytes: bandwidth.map(|bytes| bytes.0),
+        }
+    }
+}
+
+impl TryFrom<v1::HostPoolCopy> for PoolCopyTask {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::HostPoolCopy) -> Result<Self, ConvertError> {
+        let v1::HostPoolCopy { source, target, target_secret, now_ms, keeps_deleted_ms, bandwidth_bytes } = wire;
+        Ok(Self {
+            source: convert_required(source, "copy_pool.source")?,
+            target: convert_required(target, "copy_pool.target")?,
+            target_secret: target_secret.map(UserData),
+            now: now_ms.map(Timestamp::from_millis),
+            keeps_deleted: Millis(keeps_deleted_ms),
+            bandwidth: bandwidth_bytes.map(Bytes),
         })
     }
 }

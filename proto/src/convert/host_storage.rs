@@ -135,7 +135,7 @@ impl From<&CopyTask> for v1::HostDiskCopy {
             options,
             revision,
         } = copy;
-        let CopyOptions { with_memory, is_quick } = *options;
+        let CopyOptions { with_memory, is_quick, is_instant } = *options;
         let BackupOptions { is_full, other_parents, bandwidth } = backup;
         Self {
             source: source.as_ref().map(Into::into),
@@ -149,6 +149,7 @@ impl From<&CopyTask> for v1::HostDiskCopy {
             is_full: *is_full,
             with_memory,
             is_quick,
+            is_instant,
             revision: revision.0,
             other_parents: to_names(other_parents).items,
             bandwidth_bytes: bandwidth.map(|bytes| bytes.0),
@@ -174,6 +175,7 @@ impl TryFrom<v1::HostDiskCopy> for CopyTask {
             bandwidth_bytes,
             with_memory,
             is_quick,
+            is_instant,
             revision,
         } = wire;
         Ok(Self {
@@ -185,7 +187,7 @@ impl TryFrom<v1::HostDiskCopy> for CopyTask {
             is_snapshot,
             owner: convert_optional(owner, "owner")?,
             replaced: parse_optional(replaced, "replaced")?,
-            options: CopyOptions { with_memory, is_quick },
+            options: CopyOptions { with_memory, is_quick, is_instant },
             revision: Revision(revision),
             backup: BackupOptions {
                 is_full,
@@ -259,6 +261,16 @@ impl From<&Task> for v1::HostTask {
                 kept: to_names(kept).items,
                 revision: revision.0,
             }),
+            Work::Stream { vm, disks } => {
+                let (disks, backups) = disks.iter().map(|(disk, backup)| (disk.into(), backup.into())).unzip();
+                WireWork::Stream(v1::HostStream { vm: vm.to_string(), disks, backups })
+            }
+            Work::CopyPool(copy) => WireWork::CopyPool(copy.into()),
+            Work::ReadFiles { disks, path, is_listing } => WireWork::ReadFiles(v1::HostReadFiles {
+                disks: each_to_wire(disks),
+                path: path.clone(),
+                is_listing: *is_listing,
+            }),
             Work::Export(disk) => WireWork::Export(disk.into()),
             Work::PoolImages { pool, work } => WireWork::PoolImages(super::pool_images::to_wire(pool, work)),
             Work::Verify { disks, bandwidth } => WireWork::Verify(v1::HostVerify {
@@ -310,6 +322,18 @@ impl TryFrom<v1::HostTask> for Task {
                 kept: parse_each(&kept, "merge.kept")?,
                 revision: Revision(revision),
             }),
+            WireWork::Stream(v1::HostStream { vm, disks, backups }) => {
+                if disks.len() != backups.len() {
+                    return Err(ConvertError::new("stream.backups", "does not match the disks"));
+                }
+                let disks: Vec<_> = convert_each(disks, "stream.disks")?;
+                let backups: Vec<_> = convert_each(backups, "stream.backups")?;
+                Work::Stream { vm: parse_field(&vm, "stream.vm")?, disks: disks.into_iter().zip(backups).collect() }
+            }
+            WireWork::CopyPool(copy) => Work::CopyPool(copy.try_into()?),
+            WireWork::ReadFiles(v1::HostReadFiles { disks, path, is_listing }) => {
+                Work::ReadFiles { disks: convert_each(disks, "read_files.disks")?, path, is_listing }
+            }
             WireWork::Export(disk) => Work::Export(convert_required(Some(disk), "export")?),
             WireWork::PoolImages(work) => super::pool_images::from_wire(work)?,
             WireWork::Verify(v1::HostVerify { disks, bandwidth_bytes }) => {

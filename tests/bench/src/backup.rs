@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use berth_backup::{Access, BackupId, Control, Key, Location, NbdServer, Parent, Repository, TargetContent};
+use berth_backup::{Access, BackupId, Changes, Control, Key, Location, NbdServer, Parent, Repository, TargetContent};
 use berth_model::Uid;
 
 use crate::report::{Better, Report, Series};
@@ -91,8 +91,10 @@ fn measure(dir: &Path, data_bytes: usize) -> Result<[(f64, f64); 3]> {
     for offset in (0..data_bytes).step_by(100 * CHANGE_BYTES) {
         shell(&format!("qemu-io -c 'write -s /dev/urandom {offset} {CHANGE_BYTES}' disk"))?;
     }
-    let next =
-        (back_up(2, Some(Parent { backup: id(1).backup, bitmap: BITMAP.into() }))?, shell("restic backup disk")?);
+    let next = (
+        back_up(2, Some(Parent { backup: id(1).backup, changes: Changes::Bitmap(BITMAP.into()) }))?,
+        shell("restic backup disk")?,
+    );
 
     let started = Instant::now();
     shell(&format!("qemu-img create -f qcow2 restored {}", 2 * data_bytes))?;

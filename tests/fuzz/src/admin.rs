@@ -189,11 +189,22 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
         }
         "UpdateVolume" => {
             let (caller, request) = change(method, request)?;
-            let v1::UpdateVolumeRequest { write, project, name, size_bytes, iops_limit, bandwidth_limit_bytes } =
-                request;
+            let v1::UpdateVolumeRequest {
+                write,
+                project,
+                name,
+                size_bytes,
+                iops_limit,
+                bandwidth_limit_bytes,
+                exclude_from_backups,
+            } = request;
             let target = requests::target(write.as_ref(), &project, &name);
-            let requested =
-                admit::UpdateVolume { size: size_bytes, iops: iops_limit, bandwidth: bandwidth_limit_bytes };
+            let requested = admit::UpdateVolume {
+                size: size_bytes,
+                iops: iops_limit,
+                bandwidth: bandwidth_limit_bytes,
+                is_excluded: exclude_from_backups,
+            };
             control.update_volume(&caller, &target, &requested).await?
         }
         "DeleteVolume" => on!(DeleteVolumeRequest, delete_volume),

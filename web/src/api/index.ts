@@ -4,3 +4,4 @@ export { useAction, useRead, useReadAll, useSubmit } from "./hooks";
 export type { Can } from "./rights";
 export { useCan, useProject, useProjects, useSession } from "./session";
 export { perform, type Step, step } from "./steps";
+export { useStreamed } from "./useStreamed";

@@ -158,7 +158,8 @@ pub(super) fn read_manifests(files: &[PathBuf], project: &str) -> Result<Manifes
                 .hint("remove one of the two"));
         }
     }
-    manifests.objects.sort_by_key(Object::kind);
+    let needs_source = |object: &Object| matches!(object, Object::Pool(pool) if pool.spec.copy.is_some());
+    manifests.objects.sort_by_key(|object| (object.kind(), needs_source(object)));
     Ok(manifests)
 }
 

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use berth_model::Bytes;
+use berth_model::volume::Volume;
 use berth_proto::v1;
 use berth_view::spec::{ByteAmount, ProtectionWord};
 use berth_view::{AccountView, InstanceTypeView, NetworkView, PreferenceView, ProjectView, RoleView, VolumeView};
@@ -370,19 +371,37 @@ pub(super) async fn apply_volume(
         return Ok(Change::Created);
     };
     let (current, spec) = (VolumeView::from(require_field(current.volume, "volume")?), manifest.spec);
-    let changes = differences("spec", &to_json(&spec)?, &to_json(&current.spec)?);
+    let mut changes = differences("spec", &to_json(&spec)?, &to_json(&current.spec)?);
     check_class(&current, spec.storage_class.as_deref())?;
     let is_fixed = |change: &&Difference| change.field.starts_with("spec.image");
     let mut fixed: Vec<_> = changes.iter().filter(is_fixed).cloned().collect();
-    fixed.extend(label_differences(&manifest.metadata, &current.metadata.labels));
+    let mut metadata = manifest.metadata;
+    let exclusion = metadata.labels.remove(Volume::EXCLUSION_LABEL);
+    fixed.extend(label_differences(&metadata, &current.metadata.labels));
     unchanged_or_error("Volume", &name, &fixed)?;
+    let unchanged = v1::UpdateVolumeRequest { write, project, name, ..Default::default() };
+    if !changes.is_empty() {
+        let (size_bytes, bandwidth_limit_bytes) = (spec.size.map(u64::from), spec.bandwidth_limit.map(u64::from));
+        let request = v1::UpdateVolumeRequest {
+            size_bytes,
+            iops_limit: spec.iops_limit,
+            bandwidth_limit_bytes,
+            ..unchanged.clone()
+        };
+        change!(session, options, &request_kind, volume::service_client, update_volume as UpdateVolume, request)?;
+    }
+    let is_true = |value: &String| value.eq_ignore_ascii_case("true");
+    let was_excluded = current.metadata.labels.get(Volume::EXCLUSION_LABEL).is_some_and(is_true);
+    if let Some(is_excluded) = exclusion.as_ref().map(is_true).filter(|is_excluded| *is_excluded != was_excluded) {
+        let (write, kind) = plain_write(None, volume::check_command(&unchanged.project, &unchanged.name));
+        let request = v1::UpdateVolumeRequest { write, exclude_from_backups: Some(is_excluded), ..unchanged };
+        change!(session, options, &kind, volume::service_client, update_volume as UpdateVolume, request)?;
+        let field = format!("metadata.labels.{}", Volume::EXCLUSION_LABEL);
+        changes.push(Difference { field, from: was_excluded.into(), to: is_excluded.into() });
+    }
     if changes.is_empty() {
         return Ok(Change::Unchanged);
     }
-    let (size_bytes, bandwidth_limit_bytes) = (spec.size.map(u64::from), spec.bandwidth_limit.map(u64::from));
-    let iops_limit = spec.iops_limit;
-    let request = v1::UpdateVolumeRequest { write, project, name, size_bytes, iops_limit, bandwidth_limit_bytes };
-    change!(session, options, &request_kind, volume::service_client, update_volume as UpdateVolume, request)?;
     Ok(Change::Updated(changes))
 }
 

@@ -34,6 +34,8 @@ pub(super) async fn apply_pool(
         schedules.sort_by(|one, other| one.name.cmp(&other.name));
         let has_zone = schedules.iter().any(|schedule| schedule.time_zone.is_some());
         machine_details::require_if(session, has_zone, "timeZone").await?;
+        machine_details::require_if(session, schedules.iter().any(|schedule| schedule.keep_yearly > 0), "keepYearly")
+            .await?;
     }
     for location in [&mut spec.path, &mut spec.url].into_iter().flatten() {
         location.truncate(location.trim_end_matches('/').len());
@@ -47,6 +49,7 @@ pub(super) async fn apply_pool(
     // The cluster explains an invalid monitor.
     spec.monitors = RbdPool::parse_monitors(&spec.monitors).unwrap_or(spec.monitors);
     spec.ceph_user = spec.ceph_user.map(|user| user.trim_start_matches("client.").to_owned());
+    machine_details::require_if(session, spec.copy.is_some(), "copy").await?;
     if spec.has_newer_settings() {
         migration::require_support(session).await?;
     }
@@ -70,7 +73,15 @@ pub(super) async fn apply_pool(
     let changes = differences("spec", &to_json(&spec)?, &to_json(&compared)?);
     let keeps_devices = current.spec.devices.iter().all(|device| spec.devices.contains(device));
     let is_mutable = |field: &str| {
-        ["spec.overcommitPercent", "spec.witness", "spec.schedules", "spec.monitors"].contains(&field)
+        [
+            "spec.overcommitPercent",
+            "spec.witness",
+            "spec.schedules",
+            "spec.monitors",
+            "spec.copy.keepDeleted",
+            "spec.copy.bandwidth",
+        ]
+        .contains(&field)
             || field == "spec.devices" && keeps_devices
     };
     reject_immutable("Pool", &name, &changes, is_mutable)?;
@@ -91,6 +102,7 @@ pub(super) async fn apply_pool(
         remove_schedules: existing.filter(is_removed).collect(),
         put_schedules: schedules.into_iter().flatten().map(Into::into).collect(),
         take_over: false,
+        copy: spec.copy.map(|copy| copy.or(current.spec.copy.as_ref()).into()),
     };
     if let Some(answer) = change!(session, options, &kind, pool::service_client, update_pool as UpdatePool, request)? {
         session.print_warnings(&answer.warnings);

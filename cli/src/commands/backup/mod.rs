@@ -1,5 +1,7 @@
 //! `berth backup`.
 
+mod files;
+mod many;
 mod offline;
 pub(super) mod schedule;
 
@@ -9,12 +11,12 @@ use berth_view::snapshot::VmBackupsView;
 
 use super::request::{command_in, object_write, send};
 use super::snapshot::{self, Kind, service_client};
-use super::{Session, migration};
+use super::{Session, machine_details, migration};
 use crate::args::Global;
 use crate::args::backup::{CreateBackup, NewObjects, RestoreBackup, Verb};
 use crate::args::common::{JobWaitArgs, ObjectArgs};
 use crate::args::snapshot::Parts;
-use crate::client::RequestKind;
+use crate::client::{AttemptError, RequestKind};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::printer::Printer;
@@ -25,6 +27,9 @@ pub(super) async fn run(global: Global, printer: &mut Printer, verb: Verb) -> Re
         Verb::Shared(verb) => return Box::pin(snapshot::run_shared(Session::open(global, printer)?, verb, true)).await,
         Verb::Create(args) => Box::pin(create(Session::open(global, printer)?, args)).await?,
         Verb::Restore(args) => Box::pin(restore(Session::open(global, printer)?, args)).await?,
+        Verb::RestoreVms(args) => Box::pin(many::restore(Session::open(global, printer)?, args)).await?,
+        Verb::Files { name, path } => Box::pin(files::list(Session::open(global, printer)?, &name, &path)).await?,
+        Verb::Download(args) => Box::pin(files::download(Session::open(global, printer)?, args)).await?,
         Verb::Verify { object, waiting } => Box::pin(verify(Session::open(global, printer)?, object, waiting)).await?,
         Verb::Status { all_projects, overdue } => {
             status(Session::open(global, printer)?, all_projects, overdue).await?;
@@ -54,7 +59,8 @@ async fn restore(
         }
         snapshot::confirm_restore(&mut session, &common.object.name, common.yes).await?;
     }
-    let NewObjects { new_name, to_project, networks, class, keep_volumes, halted } = new;
+    let NewObjects { new_name, to_project, networks, class, keep_volumes, halted, instant } = new;
+    machine_details::require_if(&mut session, instant, "--instant").await?;
     let project = session.global.project.clone();
     // The job belongs to the project of the new objects.
     session.global.project = to_project.clone().unwrap_or_else(|| project.clone());
@@ -70,9 +76,17 @@ async fn restore(
         storage_class: class.unwrap_or_default(),
         keep_volumes,
         halted,
+        instant,
     };
     let answer = send!(session, &kind, service_client, restore_backup, request)?;
-    snapshot::finish_job(&mut session, answer, common.waiting).await
+    snapshot::finish_job(&mut session, answer, common.waiting).await?;
+    if instant {
+        let list = command_in(&session.global.project, "job list");
+        session
+            .printer
+            .print_note(&format!("the VM needs its backup until its disks are filled; '{list}' shows that job"));
+    }
+    Ok(())
 }
 
 async fn verify(mut session: Session<'_>, object: ObjectArgs, waiting: JobWaitArgs) -> Result<(), Failure> {
@@ -100,4 +114,15 @@ async fn status(mut session: Session<'_>, all_projects: bool, only_overdue: bool
     };
     let list = ListView::new("VmBackups", revision, vms);
     session.print(&list, |style| render::backup::status(&list.items, all_projects, style))
+}
+
+/// The next message of a stream that is not opened again.
+async fn next_message<T>(session: &mut Session<'_>, stream: &mut tonic::Streaming<T>) -> Result<Option<T>, Failure> {
+    match stream.message().await {
+        Ok(message) => Ok(message),
+        Err(status) => {
+            session.client.prepare_retry(&AttemptError::from_status(&status)).await?;
+            Err(Failure::failed(format!("the answer has broken off: {}", status.message())).hint("repeat the command"))
+        }
+    }
 }

@@ -71,6 +71,9 @@ pub(super) async fn run(mut session: Session<'_>, verb: ScheduleVerb, is_backup:
     let has_zone =
         request.put_schedules.iter().any(|schedule| schedule.time_zone.parse::<TimeZone>() != Ok(TimeZone::UTC));
     machine_details::require_if(&mut session, has_zone, "--time-zone").await?;
+    let has_years =
+        request.put_schedules.iter().filter_map(|schedule| schedule.retention).any(|rules| rules.yearly() > 0);
+    machine_details::require_if(&mut session, has_years, "--keep-yearly").await?;
     let (uid, revision) = (Some(pool.metadata.uid.clone()), Some(pool.metadata.revision));
     let WriteOptions { write, request_kind } = WriteOptions::new(None, uid, revision, list_command);
     let request = v1::UpdatePoolRequest { write: Some(write), name: pool.metadata.name.clone(), ..request };
@@ -102,6 +105,7 @@ fn changed(spec: ScheduleSpec, settings: &ScheduleSettings, project: String) -> 
         keep_daily: settings.rules.keep_daily.unwrap_or(spec.keep_daily),
         keep_weekly: settings.rules.keep_weekly.unwrap_or(spec.keep_weekly),
         keep_monthly: settings.rules.keep_monthly.unwrap_or(spec.keep_monthly),
+        keep_yearly: settings.rules.keep_yearly.unwrap_or(spec.keep_yearly),
         verify_every: settings.verify_every.or(spec.verify_every).filter(|_| !settings.no_verify),
         max_running: settings.max_running.unwrap_or(spec.max_running),
         bandwidth: settings.bandwidth.map(ByteAmount).or(spec.bandwidth),
@@ -119,7 +123,7 @@ fn schedule_in<'a>(pool: &'a PoolView, name: &str) -> Option<&'a ScheduleSpec> {
 fn pool_for_new<'a>(pools: &'a [PoolView], schedule: &ScheduleName) -> Result<&'a PoolView, Failure> {
     let takes_backups = |pool: &PoolView| {
         let has_schedules = pool.spec.is_for_backups() || pool.metadata.name == Pool::local_name().as_str();
-        has_schedules && pool.spec.access.as_deref() != Some(PoolAccess::ReadOnly.name())
+        has_schedules && pool.spec.copy.is_none() && pool.spec.access.as_deref() != Some(PoolAccess::ReadOnly.name())
     };
     let name = &schedule.name;
     match pools.iter().filter(|pool| takes_backups(pool) && is_meant(pool, schedule)).collect::<Vec<_>>()[..] {

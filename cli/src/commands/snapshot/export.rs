@@ -25,10 +25,18 @@ use crate::render::data_size;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Serialize, Debug)]
-pub(super) struct ExportView {
-    file: String,
-    bytes: u64,
+pub(in crate::commands) struct ExportView {
+    pub(in crate::commands) file: String,
+    pub(in crate::commands) bytes: u64,
     sha256: String,
+}
+
+#[derive(Clone, Copy)]
+pub(in crate::commands) enum Part<'a> {
+    /// Empty for the only one.
+    Disk(&'a str),
+    /// In the file systems of a backup.
+    Path(&'a [u8]),
 }
 
 /// The part of the file that has arrived.
@@ -47,13 +55,23 @@ pub(super) async fn run(session: &mut Session<'_>, args: Export) -> Result<(), F
     check_target(&path, force)?;
     // The download waits for controllers without a limit, which is only right if there are any.
     get(session, &name).await?;
-    let partial = create_partial(&path)?;
+    let view = save(session, &name, Part::Disk(volume.as_deref().unwrap_or_default()), &path, force).await?;
+    session.print(&view, |_| format!("wrote {}: qcow2, {}, sha256 {}\n", view.file, data_size(view.bytes), view.sha256))
+}
+
+pub(in crate::commands) async fn save(
+    session: &mut Session<'_>,
+    name: &str,
+    part: Part<'_>,
+    path: &Path,
+    force: bool,
+) -> Result<ExportView, Failure> {
+    let partial = create_partial(path)?;
     let view = tokio::select! {
-        result = download(session, &name, volume.as_deref().unwrap_or_default(), partial.as_file(), &path) => result?,
+        result = download(session, name, part, partial.as_file(), path) => result?,
         _ = tokio::signal::ctrl_c() => return Err(Failure::new(ExitStatus::Interrupted, "interrupted; no file was written")),
     };
-    persist(partial, &path, force)?;
-    session.print(&view, |_| format!("wrote {}: qcow2, {}, sha256 {}\n", view.file, data_size(view.bytes), view.sha256))
+    persist(partial, path, force).map(|()| view)
 }
 
 /// A file beside `path` that is removed unless it is passed to [`persist`].
@@ -74,11 +92,11 @@ pub(in crate::commands) fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."))
 }
 
-/// Writes a disk of a snapshot into an empty file, and verifies it. `path` is for messages.
+/// Writes a part of a snapshot into an empty file, and verifies it. `path` is for messages.
 pub(super) async fn download(
     session: &mut Session<'_>,
     name: &str,
-    volume: &str,
+    part: Part<'_>,
     file: &File,
     path: &Path,
 ) -> Result<ExportView, Failure> {
@@ -86,7 +104,8 @@ pub(super) async fn download(
         consistency: session.consistency(),
         project: session.global.project.clone(),
         name: name.into(),
-        volume: volume.into(),
+        volume: if let Part::Disk(volume) = part { volume.into() } else { String::new() },
+        path: if let Part::Path(path) = part { path.into() } else { Vec::new() },
         export_id: client::request_id(None),
         offset: 0,
     };

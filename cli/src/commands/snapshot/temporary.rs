@@ -48,7 +48,7 @@ impl TemporarySnapshot {
         dir: &Path,
     ) -> Result<Content, Failure> {
         let file = scratch_file(dir)?;
-        Box::pin(export::download(session, &self.name, volume, &file, dir)).await?;
+        Box::pin(export::download(session, &self.name, export::Part::Disk(volume), &file, dir)).await?;
         Content::of_file(file).map_err(|error| file_failure("cannot read the downloaded disk", &error))
     }
 

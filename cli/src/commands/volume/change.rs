@@ -13,7 +13,7 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
 
-/// Changes the size or the limits of a volume.
+/// Changes the size or the limits of a volume, or whether backups have it.
 pub(super) async fn update(
     mut session: Session<'_>,
     name: String,
@@ -41,7 +41,11 @@ pub(super) async fn update(
     let volume = VolumeView::from(require_field(answer.volume, "volume")?);
     session.print(&volume, |_| {
         let (name, size) = (volume.name(), volume.spec.size);
-        format!("updated volume {name}: size {size}, {}\n", render::volume::limits(&volume.spec))
+        match changes.exclude_from_backups {
+            Some(true) => format!("from now on, backups of its VM leave out volume {name}\n"),
+            Some(false) => format!("from now on, backups of its VM have volume {name}\n"),
+            None => format!("updated volume {name}: size {size}, {}\n", render::volume::limits(&volume.spec)),
+        }
     })?;
     Ok(ExitStatus::Ok)
 }

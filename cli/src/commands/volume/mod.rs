@@ -54,6 +54,12 @@ pub(super) async fn run(session: Session<'_>, verb: Verb) -> Result<ExitStatus, 
         }
         Verb::Protect { name, write_args } => change::protect(session, name, true, write_args).await,
         Verb::Unprotect { name, write_args } => change::protect(session, name, false, write_args).await,
+        Verb::Exclude { name, write_args } => change::update(session, name, exclusion(true), write_args).await,
+        Verb::Include { name, write_args } => change::update(session, name, exclusion(false), write_args).await,
         Verb::Delete { name, write_args } => change::delete(session, name, write_args).await,
     }
+}
+
+fn exclusion(is_excluded: bool) -> v1::UpdateVolumeRequest {
+    v1::UpdateVolumeRequest { exclude_from_backups: Some(is_excluded), ..Default::default() }
 }

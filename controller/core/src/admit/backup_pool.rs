@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_model::placement::Selector;
-use berth_model::storage::{BackupSchedule, InTree, Pool, PoolAccess, Retention};
+use berth_model::storage::{BackupSchedule, CopySettings, InTree, Pool, PoolAccess, Retention};
 use berth_model::{Bytes, Millis, Name, Uid};
 use berth_state::storage::{BackupCommand, NewObject, StorageCommand};
 use berth_state::{Body, Cluster, Precondition, Rejection};
@@ -28,6 +28,17 @@ pub struct BackupPoolRequest {
     /// Name of a secret.
     pub key: String,
     pub schedules: Vec<ScheduleRequest>,
+    pub copy: Option<CopyRequest>,
+}
+
+/// Like [`CopySettings`]; not validated.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CopyRequest {
+    /// Empty ends the copying.
+    pub source: String,
+    pub keeps_deleted: Option<Millis>,
+    /// 0 means none.
+    pub bandwidth: Bytes,
 }
 
 /// Changes of a pool's schedules as a client has sent them, before their validation.
@@ -49,6 +60,8 @@ pub struct ScheduleRequest {
     /// Empty keeps that of the schedule which it replaces, because older clients know no zones.
     pub time_zone: String,
     pub retention: Retention,
+    /// Whether the years of the retention stay those of the schedule which it replaces, for the same reason.
+    pub keeps_years: bool,
     pub verify_every: Millis,
     pub max_running: u32,
     pub bandwidth: Bytes,
@@ -56,17 +69,33 @@ pub struct ScheduleRequest {
 
 /// The commands that follow the creation of a pool; none for one like those of release 0.2.
 pub(crate) fn set_up_backup_pool(view: &Cluster, pool: &str, request: &BackupPoolRequest) -> Result<Vec<Body>, Error> {
-    let BackupPoolRequest { access, key, schedules } = request;
+    let BackupPoolRequest { access, key, schedules, copy } = request;
     let access = PoolAccess::from_name(access).ok_or_else(|| {
         Error::invalid("BE-1060", format!("spec.access {:?} is unknown", truncated(access)))
             .hint("use read-only or take-over")
     })?;
-    let (key, mut commands) = (parse_secret(view, key)?, Vec::new());
+    let source = copy.as_ref().and_then(|copy| view.pool(&copy.source.parse().ok()?));
+    let (key, mut commands) = (parse_secret(view, key)?.or_else(|| source?.backups.key.clone()), Vec::new());
     if access != PoolAccess::Own || key.is_some() {
         commands.push(BackupCommand::SetUpPool { pool: parse_name("pool name", pool)?, access, key }.into());
     }
+    commands.extend(copy.as_ref().map(|copy| set_copy(pool, copy)).transpose()?);
     commands.extend(set_schedules(view, pool, &ScheduleChanges { put: schedules.clone(), remove: Vec::new() })?);
     Ok(commands)
+}
+
+pub(crate) fn set_copy(pool: &str, request: &CopyRequest) -> Result<Body, Error> {
+    let bandwidth = (request.bandwidth.0 > 0).then_some(request.bandwidth);
+    if bandwidth.is_some_and(|limit| limit < MIN_BANDWIDTH) {
+        return Err(Error::invalid("BE-1060", "copy: the bandwidth must be at least 1MiB per second"));
+    }
+    let keeps_deleted = request.keeps_deleted.unwrap_or(CopySettings::DEFAULT_KEEPS_DELETED);
+    if keeps_deleted < Millis::seconds(1) {
+        return Err(Error::invalid("BE-1060", "copy: deleted backups must stay for at least 1s"));
+    }
+    let source = (!request.source.is_empty()).then(|| parse_name("copy.source", &request.source)).transpose()?;
+    let settings = source.map(|source| CopySettings { source, keeps_deleted, bandwidth });
+    Ok(BackupCommand::SetCopy { pool: parse_name("pool name", pool)?, settings }.into())
 }
 
 /// The commands that make the location of a pool this cluster's, and keep its settings and schedules.
@@ -148,7 +177,8 @@ fn parse_schedule(
         every,
         at,
         time_zone,
-        retention,
+        mut retention,
+        keeps_years,
         verify_every,
         max_running,
         bandwidth,
@@ -168,6 +198,9 @@ fn parse_schedule(
     } else {
         time_zone.parse().map_err(invalid)?
     };
+    if let Some(replaced) = replaced.filter(|_| keeps_years) {
+        retention.yearly = replaced.retention.yearly;
+    }
     let every = if every == Millis(0) { BackupSchedule::DAY } else { every };
     let (verify_every, bandwidth) =
         ((verify_every.0 > 0).then_some(verify_every), (bandwidth.0 > 0).then_some(bandwidth));

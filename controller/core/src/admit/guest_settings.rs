@@ -38,7 +38,7 @@ const OWN_FLAGS: [&str; 17] = [
     "kubelet/hostname-override",
     "kubelet/provider-id",
 ];
-const DEFAULT_RETENTION: Retention = Retention { last: 24, daily: 7, weekly: 0, monthly: 0 };
+const DEFAULT_RETENTION: Retention = Retention { last: 24, daily: 7, weekly: 0, monthly: 0, yearly: 0 };
 
 /// Puts the texts of files into secrets.
 pub(super) struct FileSealer<'a> {
@@ -204,7 +204,10 @@ pub(super) fn etcd_backups(
         return Err(invalid("etcd_backups.every", "it must be from a minute to 7 days"));
     }
     let retention = if request.retention == Retention::default() { DEFAULT_RETENTION } else { request.retention };
-    let Retention { last, daily, weekly, monthly } = retention;
+    let Retention { last, daily, weekly, monthly, yearly } = retention;
+    if yearly > 0 {
+        return Err(invalid("etcd_backups.retention", "backups of etcd are not kept by years"));
+    }
     let kept = [last, daily, weekly, monthly].into_iter().fold(0, u32::saturating_add);
     if kept > EtcdBackupSpec::MAX_KEPT {
         return Err(invalid(
@@ -218,6 +221,9 @@ pub(super) fn etcd_backups(
 pub(crate) fn backup_pool<'a>(view: &'a Cluster, name: &str) -> Result<&'a Pool, Error> {
     let name = parse_name("pool name", name)?;
     let pool = view.pool(&name).ok_or_else(|| Rejection::NotFound { kind: "pool".into(), name: name.to_string() })?;
+    if let Some(source) = pool.copy_source() {
+        return Err(invalid("etcd_backups.pool", format!("the pool {name} is a copy of pool {source}")));
+    }
     if pool.spec.kind.is_for_backups() {
         return Ok(pool);
     }

@@ -57,8 +57,8 @@ pub use account::{
     parse_right, update_account, update_role,
 };
 pub(crate) use backup_pool::check_pool_key;
-pub use backup_pool::{BackupPoolRequest, ScheduleChanges, ScheduleRequest};
-pub(crate) use backup_pool::{check_not_withheld, set_schedules, set_up_backup_pool, take_over_pool};
+pub use backup_pool::{BackupPoolRequest, CopyRequest, ScheduleChanges, ScheduleRequest};
+pub(crate) use backup_pool::{check_not_withheld, set_copy, set_schedules, set_up_backup_pool, take_over_pool};
 pub use catalog::{create_instance_type, create_preference, delete_instance_type, delete_preference};
 pub use ceph::CephRequest;
 pub(crate) use ceph::change_ceph;
@@ -96,8 +96,8 @@ pub use pool::{
 };
 pub use project::{CreateProject, UpdateProject, create_project, delete_project, find_project, update_project};
 pub use protection::default_protection_warning;
-pub use restore::RestoreOptions;
-pub(crate) use restore::{Restore, find_backup};
+pub use restore::{Restore, RestoreOptions};
+pub(crate) use restore::{find_backup, try_out};
 pub use secret::{CreateSecret, create_secret, delete_secret, update_secret};
 pub(crate) use secret::{decrypt_secret, is_secret_unchanged, use_secret};
 pub(crate) use seed_data::seed_warnings;

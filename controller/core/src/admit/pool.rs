@@ -40,6 +40,7 @@ pub struct PoolChanges<'a> {
     pub monitors: &'a [String],
     /// Whether the location of a backup pool becomes this cluster's.
     pub takes_over: bool,
+    pub copy: Option<&'a super::CopyRequest>,
 }
 
 /// Request to create a storage class; not validated.

@@ -35,6 +35,8 @@ pub struct RestoreOptions {
     /// Whether volumes that still exist are attached as they are.
     pub keeps_volumes: bool,
     pub is_halted: bool,
+    /// Whether the VM starts before its disks are filled.
+    pub is_instant: bool,
 }
 
 pub(crate) fn find_backup<'a>(view: &'a Cluster, target: &Target) -> Result<(&'a Snapshot, BackupRef), Error> {
@@ -46,7 +48,8 @@ pub(crate) fn find_backup<'a>(view: &'a Cluster, target: &Target) -> Result<(&'a
 }
 
 /// A request to restore a backup that exists.
-pub(crate) struct Restore<'a> {
+#[derive(Debug)]
+pub struct Restore<'a> {
     view: &'a Cluster,
     options: &'a RestoreOptions,
     pub(crate) backup: &'a Snapshot,
@@ -60,12 +63,15 @@ pub(crate) struct Restore<'a> {
 }
 
 impl<'a> Restore<'a> {
-    pub(crate) fn new(view: &'a Cluster, target: &Target, options: &'a RestoreOptions) -> Result<Self, Error> {
+    pub fn new(view: &'a Cluster, target: &Target, options: &'a RestoreOptions) -> Result<Self, Error> {
         let (backup, reference) = find_backup(view, target)?;
         let vm = backup.vm.as_ref().filter(|_| options.volume.is_empty());
         let first_disk = if vm.is_some() { &backup.disks[0] } else { find_snapshot_disk(backup, &options.volume)? };
         if vm.is_none() && (options.keeps_volumes || options.is_halted || !options.networks.is_empty()) {
             return Err(Error::invalid("BE-1007", "networks, keep_volumes and halted apply only to a whole VM"));
+        }
+        if options.is_instant && (vm.is_none() || options.is_halted) {
+            return Err(Error::invalid("BE-1007", "instant applies only to a whole VM that is started"));
         }
         let project = name_or("project", &options.project, &backup.meta.project)?;
         Ok(Self { view, options, backup, reference, first_disk, vm, project })
@@ -95,7 +101,7 @@ impl<'a> Restore<'a> {
     }
 
     /// Returns the command, and what will not be as it was.
-    pub(crate) fn recreate(
+    pub fn recreate(
         &self,
         original: &Original,
         seal: &dyn Seal,
@@ -108,6 +114,7 @@ impl<'a> Restore<'a> {
             vm: None,
             volumes: Vec::new(),
             host: None,
+            is_instant: self.options.is_instant,
         };
         let command =
             |new: &Recreation, host| BackupCommand::Recreate(Box::new(Recreation { host, ..new.clone() })).into();
@@ -137,8 +144,13 @@ impl<'a> Restore<'a> {
     fn saved_vm(&self, vm: &SnapshotVm, original: &Original, uid: Uid) -> Result<SavedVm, Error> {
         let (project, name) = (self.project.clone(), name_or("VM name", &self.options.name, &vm.name)?);
         if self.view.vm_by_name(&project, &name).is_some() {
-            return Err(Error::from(Rejection::NameTaken { kind: "VM".into(), name: name.to_string() })
-                .hint("choose another name with --name"));
+            return Err(Error::from(Rejection::NameTaken { kind: "VM".into(), name: name.to_string() }).hint(
+                if self.options.is_instant {
+                    "delete it first, or choose another name with --name"
+                } else {
+                    "choose another name with --name"
+                },
+            ));
         }
         let mut saved = original.vm.clone().unwrap_or_else(|| SavedVm {
             object: NewObject::new(uid, project.clone(), name.clone()),
@@ -179,7 +191,12 @@ impl<'a> Restore<'a> {
         let user_data = sealed
             .transpose()
             .map_err(|_| Error::new(ErrorKind::Internal, "BE-9001", "the user data could not be encrypted"))?;
-        let run = if self.options.is_halted { RunStrategy::Halted } else { vm.spec.run };
+        let run = match vm.spec.run {
+            _ if self.options.is_halted => RunStrategy::Halted,
+            // Its disks fill only while it runs.
+            RunStrategy::Halted | RunStrategy::Manual if self.options.is_instant => RunStrategy::Always,
+            run => run,
+        };
         let nics = saved.nics.iter().map(|(nic, _)| nic.clone()).collect();
         let mut spec = VmSpec { nics, run, user_data, ..vm.spec.clone() };
         if spec.user_data.is_none() {
@@ -293,6 +310,9 @@ impl<'a> Restore<'a> {
                 ));
             }
         }
+        for volume in &self.backup.facts.excluded {
+            warnings.push(format!("the backup leaves out volume {volume}; attach it, or a new one"));
+        }
         for cd in &vm.spec.guest.media {
             if self.view.images.values().all(|image| image.spec.sha256 != cd.sha256) {
                 warnings.push(format!("the VM needs the image {} as a CD; import it, or eject it", cd.name));
@@ -317,7 +337,7 @@ fn refused(reason: String) -> Error {
 }
 
 /// The state after a command.
-fn try_out(view: &Cluster, command: Body) -> Result<Cluster, Error> {
+pub(crate) fn try_out(view: &Cluster, command: Body) -> Result<Cluster, Error> {
     let mut trial = view.clone();
     for answer in apply(&mut trial, &reconcile::build_leader_batch(vec![command], view.last_entry_time)).0 {
         answer.result?;

@@ -78,7 +78,8 @@ pub fn restore_snapshot(
 
 fn choose_pool(view: &Cluster, text: &str, is_backup: bool) -> Result<Option<Name>, Error> {
     let pools = view.pools().filter(|pool| pool.spec.kind.is_for_backups() == is_backup);
-    let pools = pools.filter(|pool| !pool.is_read_only() || pool.meta.name.as_str() == text);
+    let pools =
+        pools.filter(|pool| !pool.is_read_only() && pool.copy_source().is_none() || pool.meta.name.as_str() == text);
     let names: Vec<&str> = pools.map(|pool| pool.meta.name.as_str()).collect();
     let message = match (text, &names[..]) {
         ("", _) if !is_backup => return Ok(None),

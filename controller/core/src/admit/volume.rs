@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use berth_model::vm::{Hardware, VmSpec};
 use berth_model::volume::{IoLimits, VolumeSource, VolumeSpec};
 use berth_model::{Bytes, Name, Uid, VolumeUid};
-use berth_state::storage::{NewObject, StorageCommand, VolumeContent};
+use berth_state::storage::{BackupCommand, NewObject, StorageCommand, VolumeContent};
 use berth_state::{Body, Cluster, Precondition, Rejection};
 
 use super::fields::{check_labels, parse_new_volume_name, parse_project};
@@ -47,6 +47,8 @@ pub struct UpdateVolume {
     pub iops: Option<u64>,
     /// Bytes per second; 0 removes the limit.
     pub bandwidth: Option<u64>,
+    /// Whether backups of its VM leave it out.
+    pub is_excluded: Option<bool>,
 }
 
 pub fn create_volume(view: &Cluster, request: &CreateVolume, random: u128) -> Result<Body, Error> {
@@ -154,7 +156,14 @@ pub(super) fn check_limits(limits: &IoLimits) -> Result<(), Error> {
 }
 
 pub fn update_volume(view: &Cluster, target: &Target, request: &UpdateVolume) -> Result<Body, Error> {
-    let UpdateVolume { size, iops, bandwidth } = *request;
+    let UpdateVolume { size, iops, bandwidth, is_excluded } = *request;
+    if let Some(is_excluded) = is_excluded {
+        if size.or(iops).or(bandwidth).is_some() {
+            return Err(Error::invalid("BE-1007", "exclude_from_backups needs a request of its own"));
+        }
+        let (volume, expect) = (find_volume(view, target)?.uid(), target.precondition());
+        return Ok(BackupCommand::Exclude { volume, is_excluded, expect }.into());
+    }
     if (size, iops, bandwidth) == (None, None, None) {
         return Err(Error::invalid("BE-1012", "the request changes nothing")
             .hint("give size_bytes, iops_limit or bandwidth_limit_bytes"));

@@ -24,7 +24,7 @@ const PROJECT_OF_BARE: &str = "lost-and-found";
 
 /// What a restore needs beyond the backup in the state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Original {
+pub struct Original {
     pub(crate) vm: Option<SavedVm>,
     pub(crate) volumes: Vec<SavedVolume>,
     pub(crate) seed: Option<UserData>,

@@ -1,6 +1,7 @@
 //! Decides what backup pools are told and asked, and which backups are made, verified and removed (decision 24).
 
 mod description;
+mod plan;
 mod scan;
 mod schedule;
 mod status;
@@ -10,7 +11,9 @@ use berth_model::storage::{BackupAction, BackupCall, Pool};
 use berth_model::{HostUid, Name};
 use berth_state::{Cluster, Rejection};
 
-pub(crate) use description::{Original, describe, written_by};
+pub use description::Original;
+pub(crate) use description::{describe, written_by};
+pub use plan::{PlannedRestore, RestoreSelection};
 pub(crate) use scan::{Next, Scan};
 pub(crate) use schedule::Scheduler;
 pub use status::{VmBackups, next_backup_at, schedules};

@@ -1,5 +1,7 @@
 //! Schedules, scans and restores on a state, with a pool in memory.
 
+mod quick;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -51,7 +53,10 @@ fn damage(world: &mut World, backup: &Snapshot) {
 
 /// VM 1 on host 1 with labels, user data, a NIC and a local volume, its backup `a`, and the description of that.
 fn world_with_backup() -> (World, BackupDescription) {
-    let mut world = World::with_pools();
+    with_backup(World::with_pools())
+}
+
+fn with_backup(mut world: World) -> (World, BackupDescription) {
     let user_data = ReversingSeal.seal(b"secret", vm_uid(1).0.as_str().as_bytes()).ok();
     let nic = NicSpec { v4: Some([10, 128, 0, 77].into()), ..NicSpec::in_network(Name::default_network()) };
     let vm = world.add_running_vm(1, VmSpec { user_data, nics: vec![nic], ..vm_spec(1, Bytes::mib(128)) }, 1);

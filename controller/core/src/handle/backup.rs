@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 
 use berth_model::access::Right;
 use berth_model::session::UserData;
-use berth_model::storage::{BackupAction, Snapshot};
+use berth_model::storage::{BackupAction, BackupAnswer, Snapshot};
 use berth_model::{Name, Uid};
 use berth_state::storage::BackupCommand;
 use berth_state::{Cluster, Rejection};
@@ -55,21 +55,30 @@ impl Control {
 
     /// A description that is missing or damaged does not keep the disks from being restored.
     async fn read_original(&self, hosts: &dyn Hosts, view: &Cluster, backup: &Snapshot) -> Result<Original, Error> {
-        let Some(pool) = backup.backup_pool().and_then(|name| view.pool(name)) else { return Ok(Original::default()) };
+        let Some(pool) = backup.backup_pool() else { return Ok(Original::default()) };
         if !backup.is_written() {
             return Err(
                 Rejection::StorageRefused { reason: format!("{} is still being written", backup.meta.name) }.into()
             );
         }
         let action = BackupAction::Read { disks: backup.backup_ids().take(1).collect(), with_seed: true };
-        let call = backups::call(view, self.seal(), &pool.meta.name, action)?;
+        let answer = self.ask_pool(hosts, view, pool, action).await?;
+        let description = answer.found.first().and_then(|found| found.description.as_ref());
+        Ok(description.and_then(|description| Original::of(description).ok()).unwrap_or_default())
+    }
+
+    pub(super) async fn ask_pool(
+        &self,
+        hosts: &dyn Hosts,
+        view: &Cluster,
+        pool: &Name,
+        action: BackupAction,
+    ) -> Result<BackupAnswer, Error> {
+        let call = backups::call(view, self.seal(), pool, action)?;
         let mut problem = "no host that is alive and newer than release 0.2 can use it".to_owned();
-        for host in backups::hosts_of(view, pool).collect::<Vec<_>>() {
+        for host in view.pool(pool).into_iter().flat_map(|pool| backups::hosts_of(view, pool)).collect::<Vec<_>>() {
             match hosts.call_backup_pool(&view.hosts[&host], &call).await {
-                Ok(answer) => {
-                    let description = answer.found.first().and_then(|found| found.description.as_ref());
-                    return Ok(description.and_then(|description| Original::of(description).ok()).unwrap_or_default());
-                }
+                Ok(answer) => return Ok(answer),
                 Err(CallError::Unsupported(_)) => {}
                 Err(CallError::Failed(reason)) => {
                     problem = reason;
@@ -78,7 +87,7 @@ impl Control {
             }
         }
         limit_text(&mut problem);
-        Err(Rejection::StorageRefused { reason: format!("cannot read pool {}: {problem}", pool.meta.name) }.into())
+        Err(Rejection::StorageRefused { reason: format!("cannot read pool {pool}: {problem}") }.into())
     }
 
     pub async fn verify_backup(&self, caller: &Caller, target: &Target) -> Result<Answer, Error> {

@@ -169,7 +169,7 @@ fn assumed_import() -> JobResult {
     })
 }
 
-fn assumed_copy(job: &Job) -> JobResult {
+pub(super) fn assumed_copy(job: &Job) -> JobResult {
     let provenance = Provenance { method: CopyMethod::FullCopy, reason: String::new() };
     let disks = vec![CopiedDisk { provenance, stored: Bytes(0) }; job.copies.len()];
     JobResult::Copied { disks, consistency: SnapshotConsistency::Offline }

@@ -57,7 +57,7 @@ impl Control {
         changes: admit::PoolChanges<'_>,
         schedules: &admit::ScheduleChanges,
     ) -> Result<Answer, Error> {
-        let admit::PoolChanges { overcommit_percent, add_devices, witness_lun, monitors, takes_over } = changes;
+        let admit::PoolChanges { overcommit_percent, add_devices, witness_lun, monitors, takes_over, copy } = changes;
         let uid = Uid::from_bits(self.environment.random());
         self.propose_change(caller, ClusterWide(Right::ClusterUpdate), |view| {
             let name = pool_name(view, target)?;
@@ -69,6 +69,7 @@ impl Control {
             if !monitors.is_empty() {
                 steps.push(admit::set_monitors(&target.name, monitors)?);
             }
+            steps.extend(copy.map(|copy| admit::set_copy(&target.name, copy)).transpose()?);
             if takes_over {
                 if overcommit_percent.is_some() || !add_devices.is_empty() || steps.len() > 1 {
                     return Err(Error::invalid("BE-1060", "take_over can be combined only with changes of schedules"));

@@ -36,7 +36,8 @@ impl Duty for BackupLists {
 
     fn look(&mut self, step: &mut Step<'_, Self::Event>) {
         let view = step.view;
-        for pool in view.pools().filter(|pool| pool.spec.kind.is_for_backups() && view.has_storage_recovery()) {
+        let listed = view.pools().filter(|pool| pool.spec.kind.is_for_backups() && pool.copy_source().is_none());
+        for pool in listed.filter(|_| view.has_storage_recovery()) {
             let failures = self.failures.get(&pool.meta.uid).copied().unwrap_or_default();
             if !self.scans.contains_key(&pool.meta.uid)
                 && let Some(host) = host_after(view, pool, failures)

@@ -79,7 +79,7 @@ struct Runner {
     firmware: Firmware,
     /// Replaces the ID of the task after a failed removal, because the host remembers the result.
     retry_id: Option<Uid>,
-    /// The download or verification that the host was still working on at the last call.
+    /// The download, verification or stream that the host was still working on at the last call.
     download: Option<(HostUid, Task)>,
     ending: Option<Ending>,
     /// To log a setback that repeats only once.
@@ -193,7 +193,7 @@ impl Jobs {
         if let Some(job) = running_job(step, uid) {
             return runner.advance(job, step);
         }
-        // An import or a verification ends in the state at once. Its task is stopped afterwards, unless another job shares it.
+        // These end in the state without their hosts. The task is stopped afterwards, unless another job shares it.
         if let Some((host, task)) = runner.download.take()
             && let Some(host) = view.hosts.get(&host)
             && view.running_jobs().all(|job| job.task_id() != task.id)
@@ -244,8 +244,8 @@ impl Runner {
             access: access_of_job(view, services.seal(), job),
             is_cancelled: job.is_cancelled,
         };
-        self.download =
-            matches!(task.work, Work::Import { .. } | Work::Verify { .. }).then(|| (host_uid, task.clone()));
+        self.download = matches!(task.work, Work::Import { .. } | Work::Verify { .. } | Work::Stream { .. })
+            .then(|| (host_uid, task.clone()));
         step.run_task(host, task, move |answer| Event::Job(uid, JobEvent::TaskAnswer(host_uid, answer)));
     }
 

@@ -120,7 +120,10 @@ impl Upload {
         };
         let schedule = &self.pool.backups.schedules[&self.schedule];
         let keeps_all = Retention::default();
-        let retention = if step.is_time_settled() { schedule.retention } else { keeps_all };
+        // An older host would ignore the years.
+        let knows_rules = schedule.retention.yearly == 0
+            || step.view.hosts.get(&self.host).is_some_and(|host| host.inventory.has_release_0_4());
+        let retention = if step.is_time_settled() && knows_rules { schedule.retention } else { keeps_all };
         let part = StatePart {
             series: self.series.clone(),
             saved_at: self.saved_at,

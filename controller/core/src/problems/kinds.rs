@@ -130,6 +130,10 @@ kinds! {
         "Bring its target back, or confirm that host dead.";
     BackupFailed: Warning, "vm", 0, "runbooks/BerthBackupOverdue", "the backup of VM {} has failed",
         "Mend what the cause names. The next good backup ends this problem.";
+    PoolCopyBehind: Warning, "pool", 30, "operations/second-site", "pool {} does not follow its source",
+        "Mend what the cause names, or give the copy more bandwidth.";
+    PoolKeepsVersions: Info, "pool", 0, "operations/vm-backups", "deleting backups frees no space in pool {}",
+        "Let its keys list and delete versions, or give the bucket a rule that ends old versions.";
     BackupDamaged: Warning, "backup", 5, "runbooks/BerthBackupDamaged", "backup {} is damaged",
         "Check its pool, make a new backup, and delete this one.";
     JobsFailed: Info, "project", 0, "operations/volumes", "jobs of project {} have failed in the last day",

@@ -32,9 +32,23 @@ pub(super) fn find(view: &Cluster, now: Timestamp, found: &mut Vec<Problem>) {
     for backup in view.storage.snapshots.values() {
         found.extend(backup.damage.values().next().map(|damage| Kind::BackupDamaged.of(path(&backup.meta), damage)));
     }
+    of_backup_pools(view, now, found);
     of_ceph(view, found);
     of_schedules(view, now, found);
     of_jobs(view, now, found);
+}
+
+fn of_backup_pools(view: &Cluster, now: Timestamp, found: &mut Vec<Problem>) {
+    for pool in view.pools().filter(|pool| pool.spec.kind.is_for_backups()) {
+        found.extend(view.pool_health(pool).map(|reason| Kind::PoolKeepsVersions.of(&pool.meta.name, reason)));
+        let Some(copy) = &pool.backups.copy else { continue };
+        let since = copy.complete_at.unwrap_or(pool.meta.created_at);
+        if !copy.failure.is_empty() {
+            found.push(Kind::PoolCopyBehind.of(&pool.meta.name, &copy.failure));
+        } else if now.distance(since) > DAY {
+            found.push(Kind::PoolCopyBehind.of(&pool.meta.name, format!("it has not been complete since {since}")));
+        }
+    }
 }
 
 fn of_ceph(view: &Cluster, found: &mut Vec<Problem>) {

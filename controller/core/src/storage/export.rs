@@ -23,6 +23,7 @@ use crate::{admit, reconcile};
 pub struct Export {
     pub host: Arc<Host>,
     pub disk: DiskLocation,
+    work: Work,
     project: Name,
     secret: Option<UserData>,
     access: BackupAccess,
@@ -49,6 +50,7 @@ impl Export {
         let (host, secret) = (Arc::clone(&view.hosts[&host.uid()]), secret_of_pool(view, seal, &file.pool)?);
         Ok(Self {
             host,
+            work: Work::Export(disk.clone()),
             disk,
             project: snapshot.meta.project.clone(),
             secret,
@@ -56,15 +58,38 @@ impl Export {
         })
     }
 
+    /// For a file or directory in the disks of a backup, or for its listing.
+    pub fn plan_files(
+        view: &Cluster,
+        seal: &dyn Seal,
+        backup: &Snapshot,
+        path: &[u8],
+        is_listing: bool,
+    ) -> Result<Self, Error> {
+        const MAX_PATH_BYTES: usize = 1500;
+        if !backup.is_backup() {
+            return Err(Error::invalid("BE-1007", format!("{:?} is a snapshot, and no backup", backup.meta.name)));
+        }
+        if path.len() > MAX_PATH_BYTES || path.contains(&0) {
+            return Err(Error::invalid(
+                "BE-1007",
+                format!("a path has at most {MAX_PATH_BYTES} bytes, and no zero byte"),
+            ));
+        }
+        let first = Self::plan(view, seal, backup, &backup.label_of(&backup.disks[0]))?;
+        let pool = &first.disk.file.pool;
+        let hosts = view.pool(pool).into_iter().flat_map(|pool| crate::backups::hosts_of(view, pool));
+        // Always the same one, which keeps the disks open for the next request.
+        let host = hosts.map(|host| &view.hosts[&host]).find(|host| host.inventory.has_release_0_4()).cloned();
+        let reason = format!("no host of pool {pool} can read files; upgrade berth-hostd");
+        let disks = backup.disks.iter().filter_map(|disk| view.locate(&disk.file)).collect();
+        let work = Work::ReadFiles { disks, path: path.to_vec(), is_listing };
+        Ok(Self { host: host.ok_or(Rejection::StorageRefused { reason })?, work, ..first })
+    }
+
     /// Once it is cancelled, the host removes its file.
     pub fn task(&self, id: Uid, is_cancelled: bool) -> Task {
-        Task {
-            id,
-            work: Work::Export(self.disk.clone()),
-            secret: self.secret.clone(),
-            access: self.access.clone(),
-            is_cancelled,
-        }
+        Task { id, work: self.work.clone(), secret: self.secret.clone(), access: self.access.clone(), is_cancelled }
     }
 }
 

@@ -22,8 +22,9 @@ pub(crate) fn job_task<'a>(
     job: &Job,
     peer: impl Fn(&Host, &Host, &DiskLocation) -> Option<Peer>,
 ) -> Option<(&'a Host, Work)> {
-    let host: &Host = match job.host {
+    let host: &Host = match view.host_of_job(job) {
         Some(host) => view.hosts.get(&host).filter(|host| view.runs_tasks(host))?,
+        None if job.is_stream() => return None,
         None => host_for_file(view, job.files().next()?)?,
     };
     if waits_for_series(view, job) || view.waits_for_layers(job) {
@@ -43,6 +44,12 @@ pub(crate) fn job_task<'a>(
             let removed = removed.iter().filter(|file| !may_be_complete_in_original(view, file));
             let removed = removed.map(|file| view.locate(file)).collect::<Option<_>>()?;
             return Some((host, Work::Merge(MergeTask { vm, removed, kept: kept.clone(), revision })));
+        }
+        JobAction::Stream { .. } if job.is_cancelled => return None,
+        JobAction::Stream { volumes } => {
+            let disk_of = |volume| view.locate(&view.volume_file(view.volumes.get(volume)?)?);
+            let disks = volumes.iter().map(|(volume, backup)| disk_of(volume).zip(view.locate(backup)));
+            return Some((host, Work::Stream { vm: job.vm?, disks: disks.collect::<Option<_>>()? }));
         }
         JobAction::Verify => {
             let backup = view.snapshot_of_job(job)?;
@@ -125,7 +132,9 @@ pub(crate) fn host_for_file<'a>(view: &'a Cluster, file: &DiskFile) -> Option<&'
 /// write to one series run in their order. Cancelling a job gives it a later revision, but it keeps its turn.
 fn waits_for_series(view: &Cluster, job: &Job) -> bool {
     let series_of = |job: &Job| -> Vec<_> {
-        let written = job.files().filter(|file| job.copies.iter().all(|copy| copy.source.as_ref() != Some(file)));
+        let written = job
+            .files()
+            .filter(|file| !job.is_stream() && job.copies.iter().all(|copy| copy.source.as_ref() != Some(file)));
         written.filter_map(|file| Some((file.pool.clone(), file.series?))).collect()
     };
     let (own, turn) = (series_of(job), |job: &Job| (!job.is_cancelled, job.meta.revision));

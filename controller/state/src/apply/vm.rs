@@ -294,18 +294,23 @@ pub(super) fn delete(
     }
     check_revision("VM", &vm.meta.name, vm.meta.revision, expect)?;
     claims::check(cluster.claims_on_vm(uid), Operation::Deletion)?;
+    begin_deletion(cluster, changes, at, &vm);
+    Ok(Outcome::Vm(uid))
+}
+
+pub(super) fn begin_deletion(cluster: &mut Cluster, changes: &mut Vec<Change>, at: Timestamp, vm: &Vm) {
+    let uid = vm.uid();
     migration::delete_kept_files(cluster, changes, uid, &[MigrationState::Aborting]);
     migration::end_for_vm(cluster, changes, uid, "the VM was deleted");
-    storage::delete_former_boot_disks(cluster, changes, &vm);
+    storage::delete_former_boot_disks(cluster, changes, vm);
     super::host_admin::delete_disks_after_eviction(cluster, changes, uid);
     if vm.assignment.is_none() {
         super::storage::remove_vm(cluster, changes, uid);
     } else {
-        let mut vm = Vm::clone(&*vm);
+        let mut vm = vm.clone();
         vm.meta.deleted_at = Some(at);
         cluster.put_vm(changes, |_| vm);
     }
-    Ok(Outcome::Vm(uid))
 }
 
 pub(super) fn assign(

@@ -86,7 +86,7 @@ impl Cluster {
         // Any other job may have changed which file is the disk.
         let job = self.job_of_volume(VolumeUid(vm.meta.uid));
         let has_only_copy = job.is_none_or(|job| {
-            matches!(job.action, JobAction::Snapshot { .. } | JobAction::Merge { .. })
+            matches!(job.action, JobAction::Snapshot { .. } | JobAction::Merge { .. } | JobAction::Stream { .. })
                 && job.copies.iter().all(|copy| copy.target.device.is_none())
         });
         vm.spec.mobility.protection != Protection::Off

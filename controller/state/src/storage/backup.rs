@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use berth_model::access::Right;
 use berth_model::host::Liveness;
 use berth_model::network::{DnsConfig, Link, NicAddress};
-use berth_model::storage::{BackupFacts, BackupSchedule, PoolAccess, SecretRef, Snapshot};
+use berth_model::storage::{BackupFacts, BackupSchedule, CopySettings, PoolAccess, SecretRef, Snapshot};
 use berth_model::vm::{NicSpec, VmSpec};
 use berth_model::volume::Volume;
 use berth_model::{Actor, HostUid, Millis, Name, Timestamp, Uid, VolumeUid};
@@ -80,6 +80,8 @@ pub struct Recreation {
     pub volumes: Vec<SavedVolume>,
     /// The host that writes the disks; none: any.
     pub host: Option<HostUid>,
+    /// Whether the VM starts before its disks are filled.
+    pub is_instant: bool,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -150,6 +152,23 @@ pub enum BackupCommand {
         uid: Uid,
         expect: Precondition,
     },
+    /// Makes a new pool the copy of another, or changes how it follows. Without settings, it becomes an ordinary pool.
+    SetCopy {
+        pool: Name,
+        settings: Option<CopySettings>,
+    },
+    /// A pass of copying has ended; `failure` is empty if it has succeeded.
+    NoteCopy {
+        pool: Uid,
+        began_at: Timestamp,
+        failure: String,
+    },
+    /// Sets whether backups of its VM leave a volume out.
+    Exclude {
+        volume: VolumeUid,
+        is_excluded: bool,
+        expect: Precondition,
+    },
 }
 
 impl From<BackupCommand> for Body {
@@ -174,6 +193,9 @@ impl BackupCommand {
             Self::NotePoolRead { .. } => "NotePoolRead",
             Self::NoteStateSaved { .. } => "NoteStateSaved",
             Self::TakeOverPool { .. } => "TakeOverPool",
+            Self::SetCopy { .. } => "SetPoolCopy",
+            Self::NoteCopy { .. } => "NotePoolCopy",
+            Self::Exclude { .. } => "ExcludeFromBackups",
         }
     }
 
@@ -201,13 +223,14 @@ impl BackupCommand {
             | Self::Import { .. }
             | Self::Forget { .. }
             | Self::NotePoolRead { .. }
+            | Self::NoteCopy { .. }
             | Self::NoteStateSaved { .. } => return None,
             Self::SetUpPool { key, .. } => {
                 let key = key.as_ref().map(|key| (Right::SecretUse, Some(key.project.clone())));
                 [(Right::ClusterUpdate, None)].into_iter().chain(key).collect()
             }
-            // A schedule copies the data of any project to a place that its author may have chosen.
-            Self::SetSchedules { .. } => {
+            // Both copy the data of any project to a place that their author may have chosen.
+            Self::SetSchedules { .. } | Self::SetCopy { .. } => {
                 [Right::ClusterUpdate, Right::ClusterBackup, Right::VolumeUse, Right::VolumeDelete]
                     .map(|right| (right, None))
                     .into()
@@ -222,6 +245,11 @@ impl BackupCommand {
                     with_memory: false,
                 };
                 plain.required_rights(cluster, actor)?
+            }
+            // In time, retention deletes every backup that has the volume.
+            Self::Exclude { volume, .. } => {
+                let project = cluster.volume(*volume).map(|volume| volume.meta.project.clone());
+                vec![(Right::VolumeUpdate, project.clone()), (Right::VolumeDelete, project)]
             }
             Self::Verify { backup, .. } => in_project(&backup.project, &[Right::VolumeUpdate]),
             Self::RestoreDisks { job, backup, .. } => {

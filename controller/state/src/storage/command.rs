@@ -384,6 +384,9 @@ impl StorageCommand {
                         vec![cluster.right_to_change_named_image(actor, Right::VolumeUpdate, image)]
                     }
                     Some((JobAction::Delete { .. }, _)) => vec![(Right::ClusterUpdate, None)],
+                    Some((JobAction::Stream { .. }, project)) => {
+                        in_project(project, &[Right::VmDelete, Right::VolumeDelete])
+                    }
                     Some((_, project)) => in_project(project, &[Right::VolumeUpdate]),
                     None => Vec::new(),
                 }

@@ -250,11 +250,24 @@ impl Cluster {
         Some(DiskLocation { pool: self.pool(&file.pool)?.to_ref(), file: file.clone() })
     }
 
+    /// None for a job that any host can do, and for a stream whose VM is not placed.
+    pub fn host_of_job(&self, job: &Job) -> Option<HostUid> {
+        let streamed = job.vm.filter(|_| job.is_stream()).and_then(|vm| self.vms.get(&vm));
+        job.host.or_else(|| Some(streamed?.assignment.as_ref()?.host))
+    }
+
+    /// Whether a job lets its VM be placed on a host.
+    pub(crate) fn can_stream_on(&self, job: &Job, host: &berth_model::host::Host) -> bool {
+        let has_pool =
+            |backup: &DiskFile| self.pool(&backup.pool).is_some_and(|pool| self.pool_space(pool, host).is_ok());
+        job.is_stream() && host.inventory.has_release_0_4() && job.files().all(has_pool)
+    }
+
     /// What the host of a VM must know about its disks.
     pub fn vm_storage(&self, vm: &Vm) -> VmStorage {
         let elsewhere = self.stored_volumes_of(vm).filter(|volume| !volume.storage.is_at_default_location());
         let location = |volume: &Volume| Some((volume.uid(), self.locate(&self.volume_file(volume)?)?));
-        let job = self.job_of_volume(VolumeUid(vm.meta.uid)).map(|job| job.meta.uid);
+        let job = self.job_of_volume(VolumeUid(vm.meta.uid)).filter(|job| !job.is_stream()).map(|job| job.meta.uid);
         // Hosts of every release start no VM that has a job. No job has the UID of a VM.
         let is_held = || vm.hold == Some(berth_model::vm::Hold::Turn) || self.may_have_migrated_since_backup(vm);
         let job = job.or_else(|| is_held().then_some(vm.meta.uid));

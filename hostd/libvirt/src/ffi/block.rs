@@ -95,3 +95,9 @@ pub(crate) fn monitor_command_with_file(domain: &Domain, command: &str, file: Bo
     unsafe { super::free(answer.cast()) };
     Ok(text)
 }
+
+pub(crate) fn start_pull(domain: &Domain, disk: &str) -> Result<(), Error> {
+    let disk = c_string(disk);
+    // SAFETY: the string is valid during the call.
+    check(unsafe { sys::virDomainBlockPull(domain.as_ptr(), disk.as_ptr(), 0, 0) })
+}

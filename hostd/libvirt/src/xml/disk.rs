@@ -207,6 +207,20 @@ fn source(path: &Path) -> Result<Element, RenderError> {
 fn backing_image(base: Option<&BaseImage>) -> Result<Element, RenderError> {
     Ok(match base {
         None => Element::new("backingStore"),
+        Some(BaseImage { path, format: DiskFormat::Served }) => {
+            /// So long a read waits for a new server, before the guest is paused.
+            const RECONNECT_SECONDS: u32 = 10;
+            let server = Element::new("source")
+                .attr("protocol", "nbd")
+                .child(Element::new("host").attr("transport", "unix").attr("socket", require_absolute(path)?))
+                .child(Element::new("reconnect").attr("delay", RECONNECT_SECONDS));
+            let format = Element::new("format").attr("type", DiskFormat::Served.name());
+            Element::new("backingStore")
+                .attr("type", "network")
+                .child(format)
+                .child(server)
+                .child(Element::new("backingStore"))
+        }
         Some(base) => Element::new("backingStore")
             .attr("type", "file")
             .child(Element::new("format").attr("type", base.format.name()))

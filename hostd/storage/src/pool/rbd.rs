@@ -3,6 +3,7 @@
 //! Every disk is an image, and every copy within the pool a clone. Snapshots and Berth's images are *sealed*: they are read and
 //! cloned through an RBD snapshot, which nobody can change. The marker and the notes are objects.
 
+mod backups;
 mod base;
 mod clients;
 mod image_objects;

@@ -2,9 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
 
+mod copies;
 mod device;
 mod pools;
 mod s3;
+mod serving;
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
@@ -13,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::{env, fmt, fs};
 
 use berth_backup::{
-    Access, BackupError, BackupId, Control, Location, NbdServer, Parent, Repository, Summary, TargetContent,
+    Access, BackupError, BackupId, Changes, Control, Location, NbdServer, Parent, Repository, Summary, TargetContent,
 };
 use berth_diskformat::testing::{create_qcow2, run_qemu_img};
 use berth_model::Bytes;
@@ -50,7 +52,7 @@ impl Disk {
     /// Makes a backup, and starts a bitmap with its name.
     fn backup(&self, repository: &Repository, name: &str, parent: Option<&str>) -> Summary {
         let server = self.serve(Access::ReadOnly { bitmap: parent }).unwrap();
-        let parent = parent.map(|name| Parent { backup: id(name).backup, bitmap: name.to_owned() });
+        let parent = parent.map(|name| Parent { backup: id(name).backup, changes: Changes::Bitmap(name.to_owned()) });
         let summary = repository.backup(id(name), server.export(), parent.as_ref(), Some(name.as_bytes()), CONTROL);
         server.stop().unwrap();
         run_qemu_img(&["bitmap", "--add", &self.path(), name]);

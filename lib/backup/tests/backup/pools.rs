@@ -11,7 +11,7 @@ fn key(digit: &str) -> Option<Key> {
     Key::parse(digit.repeat(64).as_bytes()).ok()
 }
 
-fn encrypted() -> (TempDir, Repository) {
+pub(super) fn encrypted() -> (TempDir, Repository) {
     let dir = tempfile::tempdir().unwrap();
     let repository = repository_in(dir.path(), "pool").with_key(key("a"));
     repository.write_marker().unwrap();
@@ -22,7 +22,7 @@ fn reader(dir: &TempDir) -> Repository {
     Repository::read_only(Location::Directory(dir.path().to_owned()), SuspectChunks::default())
 }
 
-fn description(name: &str) -> BackupDescription {
+pub(super) fn description(name: &str) -> BackupDescription {
     BackupDescription {
         project: "p".parse().unwrap(),
         name: "n".parse().unwrap(),

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 
+use berth_model::Bytes;
 use berth_model::storage::{Pool, PoolAccess};
 use berth_proto::v1;
 use serde_json::{Value, json};
 
 use super::command::Command;
 use super::{amount, document, metadata, percent, span, take_whole, without_empty};
-use crate::pool::PoolSpecView;
+use crate::pool::{CopySpecView, PoolSpecView};
 use crate::spec::{ByteAmount, ScheduleSpec};
 
 pub(super) fn import_image(request: &mut v1::ImportImageRequest) -> Option<Command> {
@@ -81,6 +82,10 @@ pub(super) fn volume_manifest(request: &mut v1::CreateVolumeRequest) -> Option<V
 }
 
 pub(super) fn update_volume(request: &mut v1::UpdateVolumeRequest) -> Option<Command> {
+    if let Some(is_excluded) = request.exclude_from_backups.take() {
+        let verb = if is_excluded { "volume exclude" } else { "volume include" };
+        return Some(Command::about(verb, &mut request.project, &mut request.name));
+    }
     Some(match request.size_bytes.take() {
         Some(size) => Command::about("volume resize", &mut request.project, &mut request.name).word(amount(size)),
         None => {
@@ -139,6 +144,7 @@ pub(super) fn create_pool(request: &mut v1::CreatePoolRequest) -> Option<Command
         access,
         key,
         schedules,
+        copy,
     } = request.spec.take()?.into();
     let access = PoolAccess::from_name(&access.unwrap_or_default()).filter(|_| schedules.is_none())?;
     let command = Command::new("pool create")
@@ -157,6 +163,10 @@ pub(super) fn create_pool(request: &mut v1::CreatePoolRequest) -> Option<Command
         .each("key-secret", key)
         .flag("preallocate", preallocate.is_some())
         .flag(access.name(), access != PoolAccess::Own);
+    let command = match copy {
+        Some(copy) => with_copy(command.option("copy-of", &copy.of), &copy),
+        None => command,
+    };
     Some(command.each("overcommit", overcommit_percent.filter(|number| *number > 0).map(percent)))
 }
 
@@ -186,10 +196,24 @@ pub(super) fn update_pool(request: &mut v1::UpdatePoolRequest) -> Option<Command
         .each("device", take(&mut request.add_devices))
         .each("monitor", take(&mut request.monitors))
         .flag("take-over", take(&mut request.take_over));
+    let command = match request.copy.take() {
+        Some(copy) if copy.source.is_empty() => command.flag("stop-copying", true),
+        Some(copy) => with_copy(
+            command,
+            &CopySpecView { bandwidth: Some(ByteAmount(Bytes(copy.bandwidth_bytes))), ..copy.into() },
+        ),
+        None => command,
+    };
     Some(match request.witness_lun.take() {
         Some(lun) if lun.is_empty() => command.flag("no-witness", true),
         lun => command.each("witness", lun),
     })
+}
+
+fn with_copy(command: Command, copy: &CopySpecView) -> Command {
+    command
+        .each("keep-deleted", copy.keep_deleted)
+        .each("bandwidth", copy.bandwidth.map(|ByteAmount(bytes)| amount(bytes.0)))
 }
 
 fn with_schedule(command: Command, spec: ScheduleSpec) -> Command {
@@ -208,6 +232,7 @@ fn with_schedule(command: Command, spec: ScheduleSpec) -> Command {
         .each("keep-daily", if_set(spec.keep_daily))
         .each("keep-weekly", if_set(spec.keep_weekly))
         .each("keep-monthly", if_set(spec.keep_monthly))
+        .each("keep-yearly", if_set(spec.keep_yearly))
         .each("verify-every", spec.verify_every)
         .each("max-running", if_set(spec.max_running))
         .each("bandwidth", spec.bandwidth.map(|ByteAmount(bytes)| amount(bytes.0)))

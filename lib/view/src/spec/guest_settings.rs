@@ -93,7 +93,7 @@ impl From<KubeadmSpec> for v1::KubeadmSettings {
 
 impl From<v1::EtcdBackupSpec> for EtcdBackupSpec {
     fn from(v1::EtcdBackupSpec { pool, every_ms, retention }: v1::EtcdBackupSpec) -> Self {
-        let v1::BackupRetention { last, daily, weekly, monthly } = retention.unwrap_or_default();
+        let v1::BackupRetention { last, daily, weekly, monthly, yearly: _ } = retention.unwrap_or_default();
         let [keep_last, keep_daily, keep_weekly, keep_monthly] = [last, daily, weekly, monthly].map(unless_empty);
         Self {
             pool,
@@ -111,7 +111,7 @@ impl From<EtcdBackupSpec> for v1::EtcdBackupSpec {
         let EtcdBackupSpec { pool, every_seconds, keep_last, keep_daily, keep_weekly, keep_monthly } = spec;
         let [last, daily, weekly, monthly] =
             [keep_last, keep_daily, keep_weekly, keep_monthly].map(Option::unwrap_or_default);
-        let retention = unless_empty(v1::BackupRetention { last, daily, weekly, monthly });
+        let retention = unless_empty(v1::BackupRetention { last, daily, weekly, monthly, yearly: None });
         Self { pool, every_ms: every_seconds.map(|seconds| seconds.saturating_mul(1000)), retention }
     }
 }

@@ -43,6 +43,8 @@ pub struct ScheduleSpec {
     pub keep_weekly: u32,
     #[serde(default)]
     pub keep_monthly: u32,
+    #[serde(default)]
+    pub keep_yearly: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verify_every: Option<Interval>,
     /// 0 means the default.
@@ -55,7 +57,7 @@ pub struct ScheduleSpec {
 /// In milliseconds, written as `6h`.
 #[derive(Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
 #[serde(try_from = "String", into = "String")]
-pub struct Interval(u64);
+pub struct Interval(pub u64);
 
 /// In milliseconds, written as `02:30`.
 #[derive(Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -89,6 +91,7 @@ impl From<ScheduleSpec> for v1::BackupSchedule {
             keep_daily: daily,
             keep_weekly: weekly,
             keep_monthly: monthly,
+            keep_yearly: yearly,
             verify_every,
             max_running,
             bandwidth,
@@ -102,7 +105,7 @@ impl From<ScheduleSpec> for v1::BackupSchedule {
             at_ms: at.0,
             // An empty one would keep the stored zone.
             time_zone: time_zone.filter(|name| !name.is_empty()).unwrap_or_else(|| TimeZone::UTC.to_string()),
-            retention: Some(v1::BackupRetention { last, daily, weekly, monthly }),
+            retention: Some(v1::BackupRetention { last, daily, weekly, monthly, yearly: Some(yearly) }),
             verify_every_ms: verify_every.map_or(0, |interval| interval.0),
             max_running,
             bandwidth_bytes: bandwidth.map_or(0, u64::from),
@@ -125,7 +128,8 @@ impl From<v1::BackupSchedule> for ScheduleSpec {
             max_running,
             bandwidth_bytes,
         } = wire;
-        let v1::BackupRetention { last, daily, weekly, monthly } = retention.unwrap_or_default();
+        let v1::BackupRetention { last, daily, weekly, monthly, yearly } = retention.unwrap_or_default();
+        let yearly = yearly.unwrap_or_default();
         let [every, verify_every] = [every_ms, verify_every_ms].map(|millis| (millis > 0).then_some(Interval(millis)));
         // The cluster may know more zones than this program.
         let time_zone = time_zone.parse::<TimeZone>().map_or(time_zone, |zone| zone.name);
@@ -141,6 +145,7 @@ impl From<v1::BackupSchedule> for ScheduleSpec {
             keep_daily: daily,
             keep_weekly: weekly,
             keep_monthly: monthly,
+            keep_yearly: yearly,
             verify_every,
             max_running,
             bandwidth: (bandwidth_bytes > 0).then_some(ByteAmount(Bytes(bandwidth_bytes))),

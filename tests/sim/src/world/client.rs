@@ -313,7 +313,7 @@ impl World {
             0 => Operation::DeleteVolume(target(name)),
             1..4 => {
                 let (size, iops) = (Some(Bytes::mib(rng.within(1..20)).0), rng.chance(30).then_some(100));
-                Operation::UpdateVolume(target(name), UpdateVolume { size, iops, bandwidth: None })
+                Operation::UpdateVolume(target(name), UpdateVolume { size, iops, bandwidth: None, is_excluded: None })
             }
             // Some VMs that have a volume are chosen, so that volumes can be detached.
             4..11 => {

@@ -102,7 +102,9 @@ impl World {
         if let Some(wrong) = self.find_wrong_time() {
             return Some(wrong);
         }
-        if let Some(job) = state.running_jobs().next() {
+        // Disks fill only while their VM runs.
+        let runs = |vm| state.vms[&vm].observed.as_ref().is_some_and(|seen| seen.state == DomainState::Running);
+        if let Some(job) = state.running_jobs().find(|job| !job.is_stream() || job.vm.is_some_and(runs)) {
             return Some(format!("the job {} to {} is running", job.meta.uid, job.description));
         }
         if let Some(pool) = self.find_unsettled_pool() {

@@ -81,6 +81,8 @@ struct OpenDisk {
 #[derive(Debug, Default)]
 pub(super) struct Storage {
     files: BTreeMap<FileKey, File>,
+    /// The backup that each of these files still reads from.
+    unfilled: BTreeMap<FileKey, FileKey>,
     trees: layers::Trees,
     /// By host and VM.
     open_disks: BTreeMap<(usize, VmUid), BTreeMap<VolumeUid, OpenDisk>>,

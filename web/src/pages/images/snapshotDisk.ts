@@ -11,7 +11,9 @@ const MAX_FAILURES = 8;
 export interface SnapshotDisk {
   project: string;
   name: string;
-  volume: string;
+  volume?: string;
+  /** In place of a volume: a file or directory in a backup. */
+  path?: Uint8Array;
 }
 
 /** Resolves when a host has prepared the file. */

@@ -2,7 +2,7 @@ import { useParams } from "wouter";
 
 import { useRead } from "@/api";
 import { type PoolHost, PoolService, type StoragePool } from "@/gen/berth/v1/pool_pb";
-import { bytes, sentence } from "@/lib/format";
+import { bytes, dateTime, sentence } from "@/lib/format";
 import { Badge, Card, Empty, Grid, Loaded, Page, Properties, Stack, Table } from "@/ui";
 
 import { ActionsMenu, HostLink, textColumn } from "../shared/Listing";
@@ -35,6 +35,9 @@ function Details({ pool }: { pool: StoragePool }) {
               spec?.monitors.length && ["Monitors", spec.monitors.join(", ")],
               spec?.user && ["User", `client.${spec.user}`],
               pool.health && ["Health", pool.health],
+              spec?.copy && ["Copy of", spec.copy.source],
+              spec?.copy && ["Complete as of", pool.copyCompleteAtMs ? dateTime(pool.copyCompleteAtMs) : "Not yet"],
+              pool.copyFailure && ["Last failure", sentence(pool.copyFailure)],
               spec?.secret && ["Keys", `Secret ${spec.secret}`],
               holdsBackups(pool) && ["Encrypted", spec?.key ? `With the key in secret ${spec.key}` : "No"],
               spec?.access === "read-only" && ["Access", "Read-only"],
@@ -62,7 +65,7 @@ function Details({ pool }: { pool: StoragePool }) {
           </Stack>
         </Card>
       </Grid>
-      {holdsBackups(pool) && spec?.access !== "read-only" && <Schedules pool={pool} />}
+      {holdsBackups(pool) && spec?.access !== "read-only" && !spec?.copy && <Schedules pool={pool} />}
       <Card flush title="Hosts">
         <Table<PoolHost>
           label="Hosts"

@@ -12,6 +12,7 @@ import { ClassField, NetworkField } from "../vms/fields";
 import { announce, MustStop } from "../vms/snapshotDialogs";
 import { isUp } from "../vms/vm";
 
+export const INSTANT_HINT = "It reads from the backup until a job has filled its disks, which must be in a directory.";
 const MODES = [
   { value: "replace", label: "Replace the present data" },
   { value: "new", label: "As a copy" },
@@ -27,6 +28,7 @@ export function RestoreBackup({ snapshot, onClose }: Closable & { snapshot: Snap
     storageClass: "",
     keeps: undefined as boolean | undefined,
     starts: true,
+    instant: false,
     networks: [] as { from: string; to: string }[],
   });
   const presentName = snapshot.presentVm ?? snapshot.vm;
@@ -64,6 +66,7 @@ export function RestoreBackup({ snapshot, onClose }: Closable & { snapshot: Snap
       ...(isWhole && {
         keepVolumes,
         halted: !values.starts,
+        instant: values.starts && values.instant,
         networks: Object.fromEntries(values.networks.map(({ from, to }) => [read.text(from), to])),
       }),
     };
@@ -121,6 +124,7 @@ export function RestoreBackup({ snapshot, onClose }: Closable & { snapshot: Snap
             />
           )}
           {isWhole && <CheckField label="Start the VM if it was meant to run" {...bind("starts")} />}
+          {isWhole && values.starts && <CheckField label="Start at once" hint={INSTANT_HINT} {...bind("instant")} />}
           {isWhole && (
             <Repeated label="Other networks" noun="network" blank={{ from: "", to: "default" }} {...bind("networks")}>
               {(pair, change) => (

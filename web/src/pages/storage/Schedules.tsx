@@ -26,7 +26,7 @@ import * as read from "../shared/read";
 import { formOf, intervalText, parseInterval, parseTime, scheduleOf, timeText } from "./scheduleForm";
 
 const RIGHTS = ["cluster.update", "cluster.backup", "volume.use", "volume.delete"];
-const RULES = ["last", "daily", "weekly", "monthly"] as const;
+const RULES = ["last", "daily", "weekly", "monthly", "yearly"] as const;
 
 const takesSnapshots = (pool: StoragePool): boolean => pool.meta?.name === "local";
 
@@ -37,7 +37,7 @@ function intervalError(text: string): string | false {
 /** Without `schedule`, it creates one. */
 function EditSchedule({ pool, schedule, onClose }: Closable & { pool: StoragePool; schedule?: BackupSchedule }) {
   const { values, bind } = useFields(() => formOf(schedule));
-const isBackup = !takesSnapshots(pool);
+  const isBackup = !takesSnapshots(pool);
   const projects = [{ value: "", label: "All projects" }, ...named(useProjects())];
   // The request would replace that schedule.
   const isTaken = !schedule && !!pool.spec?.schedules.some(({ name }) => name === values.name);
@@ -60,11 +60,13 @@ const isBackup = !takesSnapshots(pool);
       {!schedule && (
         <NameField {...bind("name")} error={isTaken ? "The pool has this schedule already." : nameError(values.name)} />
       )}
-      {isBackup && <CheckField
-        label="Back up VMs"
-        error={!values.savesVms && !values.clusterState && "Choose VMs, the state of the cluster, or both."}
-        {...bind("savesVms")}
-      />}
+      {isBackup && (
+        <CheckField
+          label="Back up VMs"
+          error={!values.savesVms && !values.clusterState && "Choose VMs, the state of the cluster, or both."}
+          {...bind("savesVms")}
+        />
+      )}
       {values.savesVms && (
         <FieldRow>
           <SelectField label="Project" options={projects} {...bind("project")} />
@@ -104,18 +106,22 @@ const isBackup = !takesSnapshots(pool);
         ))}
       </FieldRow>
       <p className="muted">
-        {isBackup ? "Backups of this schedule that no rule keeps are deleted at once. Without any rule, all stay." : "The rules together keep 1 to 14 snapshots of each VM. Its others from this schedule are deleted."}
+        {isBackup
+          ? "Backups of this schedule that no rule keeps are deleted at once. Without any rule, all stay."
+          : "The rules together keep 1 to 14 snapshots of each VM. Its others from this schedule are deleted."}
       </p>
-      {isBackup && <FieldRow>
-        <TextField
-          label="Verify every"
-          placeholder="Never"
-          error={intervalError(values.verifyEvery)}
-          {...bind("verifyEvery")}
-        />
-        <CountField label="Backups at once" placeholder="4" {...bind("maxRunning")} />
-        <SizeField label="Limit per second" placeholder="None" {...bind("bandwidth")} />
-      </FieldRow>}
+      {isBackup && (
+        <FieldRow>
+          <TextField
+            label="Verify every"
+            placeholder="Never"
+            error={intervalError(values.verifyEvery)}
+            {...bind("verifyEvery")}
+          />
+          <CountField label="Backups at once" placeholder="4" {...bind("maxRunning")} />
+          <SizeField label="Limit per second" placeholder="None" {...bind("bandwidth")} />
+        </FieldRow>
+      )}
     </FormDialog>
   );
 }
@@ -177,10 +183,18 @@ export function Schedules({ pool }: { pool: StoragePool }) {
             },
           ),
           textColumn("Keeps", keptBy, { grow: 2 }),
-          ...(takesSnapshots(pool) ? [] : [
-textColumn("Verifies", ({ verifyEveryMs }: BackupSchedule) => verifyEveryMs ? `Every ${intervalText(verifyEveryMs)}` : "Never"),
-{ key: "state", header: "State saved", cell: (schedule: BackupSchedule) => <StateSaved pool={pool} schedule={schedule} /> },
-]),
+          ...(takesSnapshots(pool)
+            ? []
+            : [
+                textColumn("Verifies", ({ verifyEveryMs }: BackupSchedule) =>
+                  verifyEveryMs ? `Every ${intervalText(verifyEveryMs)}` : "Never",
+                ),
+                {
+                  key: "state",
+                  header: "State saved",
+                  cell: (schedule: BackupSchedule) => <StateSaved pool={pool} schedule={schedule} />,
+                },
+              ]),
         ]}
         rowActions={(schedule) => [
           mayChange && { label: "Change…", onSelect: opener(EditSchedule, { pool, schedule }) },
@@ -190,7 +204,12 @@ textColumn("Verifies", ({ verifyEveryMs }: BackupSchedule) => verifyEveryMs ? `E
             onSelect: opener(DeleteSchedule, { pool, name: schedule.name }),
           },
         ]}
-        empty={<Empty title="No schedules">A schedule {takesSnapshots(pool) ? "takes snapshots of" : "backs up"} VMs regularly, and deletes the old ones.</Empty>}
+        empty={
+          <Empty title="No schedules">
+            A schedule {takesSnapshots(pool) ? "takes snapshots of" : "backs up"} VMs regularly, and deletes the old
+            ones.
+          </Empty>
+        }
       />
     </Card>
   );

@@ -11,10 +11,12 @@ import { ImageFromSnapshot } from "../images/dialogs";
 import { useOpener } from "../shared/Change";
 import { Listing, nameColumn, numberColumn, textColumn, timeColumn, useProjectColumn, VmLink } from "../shared/Listing";
 import { announce, DeleteSnapshot, RestoreSnapshot } from "../vms/snapshotDialogs";
+import { BackupFiles } from "./BackupFiles";
 import { BACKUP_TABS } from "./backupStatus";
 import { CloneFromSnapshot, CreateSnapshot } from "./copyDialogs";
 import { ExportDisks } from "./ExportDisks";
 import { RestoreBackup } from "./RestoreBackup";
+import { RestoreVms } from "./RestoreVms";
 import { SnapshotSchedules } from "./Schedules";
 import { CreateVolume } from "./volumeDialogs";
 
@@ -76,7 +78,12 @@ export default function SnapshotsPage() {
           ? "Incremental copies of disks in a backup pool. The page of the pool has its schedules."
           : "The data of disks at one moment, stored beside them."
       }
-      actions={create}
+      actions={
+        <>
+          {backup && can("vm.create") && <Button onClick={opener(RestoreVms, {})}>Restore VMs…</Button>}
+          {create}
+        </>
+      }
       tabs={backup && can("vm.read") ? BACKUP_TABS : undefined}
     >
       <Listing
@@ -133,6 +140,11 @@ export default function SnapshotsPage() {
               },
             snapshot.ready &&
               may("volume.use") && { label: "Export its disks…", onSelect: opener(ExportDisks, { of: snapshot }) },
+            backup &&
+              may("volume.use", "volume.create") && {
+                label: "Browse its files…",
+                onSelect: opener(BackupFiles, { snapshot }),
+              },
             backup && may("volume.update") && { label: "Verify", onSelect: () => void verify(snapshot) },
             may("volume.delete") && { label: "Delete…", danger: true, onSelect: opener(DeleteSnapshot, { snapshot }) },
           ];
@@ -145,7 +157,7 @@ export default function SnapshotsPage() {
           </Empty>
         }
       />
-{!backup && can("cluster.update", "") && <SnapshotSchedules />}
+      {!backup && can("cluster.update", "") && <SnapshotSchedules />}
     </Page>
   );
 }

@@ -1,6 +1,6 @@
 import { useLocation } from "wouter";
 
-import { useCan, writeTo } from "@/api";
+import { useCan, useRead, writeTo } from "@/api";
 import { PoolService, type PoolSpace, type StoragePool } from "@/gen/berth/v1/pool_pb";
 import { bytes, plural } from "@/lib/format";
 import {
@@ -19,6 +19,7 @@ import {
 import { ChangeForm, type Closable, ConfirmChange, useOpener } from "../shared/Change";
 import { CountField, NameField, SecretField } from "../shared/fields";
 import * as read from "../shared/read";
+import { EditCopy, StopCopying } from "./poolCopy";
 import { PoolKey } from "./PoolKey";
 
 const KINDS = [
@@ -52,6 +53,7 @@ export function kindOf({ spec }: StoragePool): string {
 export function PoolBadge({ pool }: { pool: StoragePool }) {
   if (pool.health.startsWith("HEALTH_ERR")) return <Badge tone="bad">Ceph error</Badge>;
   if (pool.health.startsWith("HEALTH_WARN")) return <Badge tone="warn">Ceph warning</Badge>;
+  if (pool.copyFailure) return <Badge tone="warn">Copy fails</Badge>;
   if (pool.withheld) return <Badge tone="warn">Withheld</Badge>;
   if (pool.readyHosts > 0 && pool.missingImages.length > 0) return <Badge tone="warn">Lacks images</Badge>;
   return pool.readyHosts > 0 ? (
@@ -88,7 +90,10 @@ export function CreatePool({ onClose }: Closable) {
     preallocate: false,
     key: "",
     access: "",
+    copyOf: "",
   });
+  const pools = useRead(PoolService.method.listPools, {}).data?.pools ?? [];
+  const sources = pools.filter((pool) => holdsBackups(pool) && !pool.spec?.copy).map(({ meta }) => meta?.name ?? "");
   const kind = KINDS.find(({ value }) => value === values.kind);
   const [isBlock, isS3, isRbd] = [values.kind === "block", values.kind === "s3", values.kind === "rbd"];
   const isThin = !isBlock && !isBackupKind(values.kind);
@@ -107,6 +112,7 @@ export function CreatePool({ onClose }: Closable) {
           ...(isBlock ? { devices: read.list(read.text(values.devices)) } : { location: read.text(values.location) }),
           ...(isS3 && { region: values.region.trim(), secret: read.text(values.secret) }),
           ...(isBackupKind(values.kind) && { key: values.key, access: values.access }),
+          ...(isBackupKind(values.kind) && values.copyOf && { copy: { source: values.copyOf } }),
           ...(isRbd && {
             monitors: read.list(read.text(values.monitors)),
             user: values.user.trim(),
@@ -155,6 +161,14 @@ export function CreatePool({ onClose }: Closable) {
           />
           <SelectField label="Backups of another cluster" options={ACCESS} {...bind("access")} />
         </FieldRow>
+      )}
+      {isBackupKind(values.kind) && sources.length > 0 && (
+        <SelectField
+          label="Copy of"
+          hint="A copy gets all backups of that pool, and has its encryption key."
+          options={[{ value: "", label: "None" }, ...sources.map((name) => ({ value: name, label: name }))]}
+          {...bind("copyOf")}
+        />
       )}
       {isRbd && <TextField label="Monitors" mono required hint={MONITORS_HINT} {...bind("monitors")} />}
       {isRbd && (
@@ -274,6 +288,8 @@ export function usePoolActions(): (pool: StoragePool) => MenuItem[] {
       mayChange && !holdsBackups(pool) && { label: "Change…", onSelect: opener(EditPool, { pool }) },
       mayChange &&
         (holdsBackups(pool) || pool.withheld) && { label: "Take over…", onSelect: opener(TakeOverPool, { pool }) },
+      mayChange && pool.spec?.copy && { label: "Change copying…", onSelect: opener(EditCopy, { pool }) },
+      mayChange && pool.spec?.copy && { label: "Stop copying…", onSelect: opener(StopCopying, { pool }) },
       !!pool.spec?.key &&
         can("cluster.backup", "") &&
         can("secret.reveal", "") && {

@@ -189,6 +189,11 @@ export function useVolumeActions(): (volume: Volume) => MenuItem[] {
       can("volume.update", project),
       can("volume.create", project) && can("volume.use", project),
     ];
+    const excludeFromBackups = volume.meta?.labels["berth.dev/exclude-from-backups"]?.toLowerCase() !== "true";
+    const exclude = () =>
+      run(`Backups of its VM now ${excludeFromBackups ? "leave out" : "have"} ${name}`, () =>
+        call(VolumeService.method.updateVolume, { ...target(volume), excludeFromBackups }),
+      );
     const deleteProtected = !volume.deleteProtected;
     const protect = () =>
       run(`${name} is ${deleteProtected ? "now" : "no longer"} protected against deletion`, () =>
@@ -200,6 +205,12 @@ export function useVolumeActions(): (volume: Volume) => MenuItem[] {
       mayCopy && { label: "Copy…", onSelect: opener(CreateVolume, { volume }) },
       mayCopy && { label: "Take a snapshot…", onSelect: opener(CreateSnapshot, { volume, backup: false }) },
       mayCopy && { label: "Back up…", onSelect: opener(CreateSnapshot, { volume, backup: true }) },
+      mayUpdate &&
+        can("volume.delete", project) &&
+        !volume.bootDisk && {
+          label: excludeFromBackups ? "Leave out of backups" : "Include in backups",
+          onSelect: exclude,
+        },
       mayUpdate && { label: deleteProtected ? "Protect against deletion" : "Allow deletion", onSelect: protect },
       can("volume.delete", project) && {
         label: volume.vm ? "Delete (detach it first)" : volume.deleteProtected ? "Delete (protected)" : "Delete…",

@@ -33,11 +33,11 @@ export function TakeSnapshot({ vm, onClose }: { vm: Vm; onClose: () => void }) {
   const form = useFields(() => ({
     name: `${vmName.slice(0, 47)}-${new Date().toJSON().slice(0, 19).replace(/[-:]/g, "").replace("T", "-")}`,
     pool: "",
-memory: false,
+    memory: false,
   }));
   const { name, pool } = form.values;
-const canSaveMemory = pool === "" && isIn(vm, VmPhase.RUNNING);
-const withMemory = canSaveMemory && form.values.memory;
+  const canSaveMemory = pool === "" && isIn(vm, VmPhase.RUNNING);
+  const withMemory = canSaveMemory && form.values.memory;
   return (
     <ChangeForm
       title={`Take a snapshot of ${vmName}`}
@@ -60,8 +60,14 @@ const withMemory = canSaveMemory && form.values.memory;
         ]}
         {...form.bind("pool")}
       />
-    {canSaveMemory && <CheckField label="Include the memory" hint="A restore then continues the guest where it was. It is paused while its memory is written." {...form.bind("memory")} />}
-</ChangeForm>
+      {canSaveMemory && (
+        <CheckField
+          label="Include the memory"
+          hint="A restore then continues the guest where it was. It is paused while its memory is written."
+          {...form.bind("memory")}
+        />
+      )}
+    </ChangeForm>
   );
 }
 
@@ -94,17 +100,15 @@ export function RestoreSnapshot({ snapshot, onClose }: SnapshotProps) {
   const presentName = snapshot.presentVm ?? snapshot.vm;
   const vm = useRead(VmService.method.getVm, presentName ? { project, name: presentName } : undefined).data?.vm;
   const running = vm && isUp(vm) ? vm : undefined;
-const { values, bind } = useFields(() => ({ volume: "", memory: true }));
-const all = snapshot.disks.map(({ volume }) => volume);
-const replaced = values.volume ? [values.volume] : all;
-const parts = { volumes: values.volume ? replaced : [], withoutMemory: !values.memory };
+  const { values, bind } = useFields(() => ({ volume: "", memory: true }));
+  const all = snapshot.disks.map(({ volume }) => volume);
+  const replaced = values.volume ? [values.volume] : all;
+  const parts = { volumes: values.volume ? replaced : [], withoutMemory: !values.memory };
   return (
     <ConfirmChange
       title={`Restore ${name}?`}
       action="Restore"
-      loses={[
-        `Everything that was written to ${replaced.join(", ")} since ${dateTime(createdAtMs)}`,
-      ]}
+      loses={[`Everything that was written to ${replaced.join(", ")} since ${dateTime(createdAtMs)}`]}
       method={SnapshotService.method.restoreSnapshot}
       request={() => read.need(running ? undefined : { project, name, ...parts, write: writeTo(snapshot.meta) })}
       after={(answer) => void announce(answer, `${name} is restored.`)}
@@ -114,9 +118,17 @@ const parts = { volumes: values.volume ? replaced : [], withoutMemory: !values.m
         The data of {plural(replaced.length, "disk")}
         {presentName && ` of the VM ${presentName}`} is replaced. To keep the present data, take a snapshot first.
       </p>
-      {all.length > 1 && <SelectField label="Disks" options={[{ value: "", label: "All" }, ...all.map((value) => ({ value, label: `Only ${value}` }))]} {...bind("volume")} />}
-{snapshot.withMemory && !values.volume && <CheckField label="Continue from the saved memory at the next start" {...bind("memory")} />}
-{running && <MustStop vm={running} />}
+      {all.length > 1 && (
+        <SelectField
+          label="Disks"
+          options={[{ value: "", label: "All" }, ...all.map((value) => ({ value, label: `Only ${value}` }))]}
+          {...bind("volume")}
+        />
+      )}
+      {snapshot.withMemory && !values.volume && (
+        <CheckField label="Continue from the saved memory at the next start" {...bind("memory")} />
+      )}
+      {running && <MustStop vm={running} />}
     </ConfirmChange>
   );
 }

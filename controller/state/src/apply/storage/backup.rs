@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_model::project::Quota;
-use berth_model::storage::{BackupSchedule, Job, JobAction, Pool, PoolAccess, Snapshot};
-use berth_model::{Bytes, Meta, Name, Uid};
+use berth_model::storage::{BackupSchedule, CopySettings, Job, JobAction, Pool, PoolAccess, PoolCopy, Snapshot};
+use berth_model::volume::Volume;
+use berth_model::{Bytes, Meta, Name, Uid, VolumeUid};
 
 use super::replace::{self, Scope};
 use super::{check_revision, copy, derive_uid, job, not_found, pool, recreate, refused, snapshot};
@@ -34,6 +35,18 @@ pub(super) fn execute(
         }
         BackupCommand::TakeOverPool { pool, uid, expect } => take_over(cluster, changes, pool, *uid, *expect),
         BackupCommand::SetSchedules { pool, put, remove } => set_schedules(cluster, changes, pool, put, remove),
+        BackupCommand::SetCopy { pool, settings } => set_copy(cluster, changes, pool, settings.as_ref()),
+        BackupCommand::NoteCopy { pool, began_at, failure } => {
+            let mut pool = pool_with_uid(cluster, *pool)?;
+            if let Some(copy) = &mut pool.backups.copy {
+                copy.failure.clone_from(failure);
+                copy.complete_at = failure.is_empty().then_some(*began_at).or(copy.complete_at);
+            }
+            Ok(put_pool(cluster, changes, pool))
+        }
+        BackupCommand::Exclude { volume, is_excluded, expect } => {
+            exclude(cluster, changes, *volume, *is_excluded, *expect)
+        }
         BackupCommand::DetachPool { pool, expect } => {
             find_pool(cluster, pool)?;
             for backup in cluster.backups_in(pool).map(BackupRef::of).collect::<Vec<_>>() {
@@ -114,8 +127,12 @@ pub(super) fn find(cluster: &Cluster, backup: &BackupRef) -> Result<Arc<Snapshot
 }
 
 pub(super) fn check_writable(cluster: &Cluster, pool: Option<&Name>) -> Result<(), Rejection> {
-    match pool.and_then(|name| cluster.pool(name)).filter(|pool| pool.is_read_only()) {
-        Some(pool) => Err(refused(format!("pool {} is read-only", pool.meta.name))),
+    let Some(pool) = pool.and_then(|name| cluster.pool(name)) else { return Ok(()) };
+    match pool.copy_source() {
+        Some(source) => {
+            Err(refused(format!("pool {} is a copy, and gets only the backups of pool {source}", pool.meta.name)))
+        }
+        None if pool.is_read_only() => Err(refused(format!("pool {} is read-only", pool.meta.name))),
         None => Ok(()),
     }
 }
@@ -169,7 +186,8 @@ fn take_over(
     }
     pool.meta.annotations.remove(Meta::RESTORED_ANNOTATION);
     pool.meta.uid = uid;
-    (pool.is_initialised, pool.backups.access, pool.backups.is_being_read) = (false, PoolAccess::TakeOver, true);
+    (pool.is_initialised, pool.backups.access, pool.backups.is_being_read) =
+        (false, PoolAccess::TakeOver, pool.backups.copy.is_none());
     // The newest state in the pool may be that of the other cluster, so the schedules save this one at once.
     pool.backups.state_saved_at.clear();
     // To those who watch, an object never changes its UID.
@@ -189,6 +207,67 @@ fn take_over_disks(cluster: &mut Cluster, changes: &mut Vec<Change>, mut pool: P
     }
     pool.meta.annotations.remove(Meta::RESTORED_ANNOTATION);
     Ok(put_pool(cluster, changes, pool))
+}
+
+/// Only a new pool becomes a copy, because a copy deletes what its source lacks.
+fn set_copy(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    name: &Name,
+    settings: Option<&CopySettings>,
+) -> Result<Outcome, Rejection> {
+    let mut pool = find_pool(cluster, name)?;
+    pool.backups.is_being_read = settings.is_none();
+    pool.backups.copy = match (pool.backups.copy.take(), settings.cloned()) {
+        (Some(_), None) => None,
+        (None, None) => return Err(refused(format!("pool {name} is no copy"))),
+        (Some(copy), Some(settings)) if copy.settings.source == settings.source => Some(PoolCopy { settings, ..copy }),
+        (None, Some(settings))
+            if !pool.is_initialised
+                && pool.backups.schedules.is_empty()
+                && cluster.backups_in(name).next().is_none() =>
+        {
+            check_writable(cluster, Some(name))?;
+            let source = find_pool(cluster, &settings.source)?;
+            if source.meta.name == *name || source.backups.copy.is_some() {
+                return Err(refused(format!(
+                    "pool {} is a copy itself; name the pool that gets the backups",
+                    settings.source
+                )));
+            }
+            if source.backups.key != pool.backups.key {
+                return Err(refused(format!(
+                    "a copy is encrypted exactly as pool {} is; give it no key",
+                    settings.source
+                )));
+            }
+            Some(PoolCopy { settings, complete_at: None, failure: String::new() })
+        }
+        (_, Some(_)) => return Err(refused(format!("pool {name} cannot get another source; create a new pool"))),
+    };
+    Ok(put_pool(cluster, changes, pool))
+}
+
+fn exclude(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    uid: VolumeUid,
+    is_excluded: bool,
+    expect: Precondition,
+) -> Result<Outcome, Rejection> {
+    let mut volume = super::find_volume(cluster, uid, expect)?;
+    if is_excluded == volume.is_excluded_from_backups() {
+        return Ok(Outcome::Volume(uid));
+    }
+    if !is_excluded {
+        volume.meta.labels.remove(Volume::EXCLUSION_LABEL);
+    } else if volume.is_boot_disk() {
+        return Err(refused("every backup of a VM has its boot disk; for less, back up single volumes"));
+    } else {
+        volume.meta.labels.insert(Volume::EXCLUSION_LABEL.into(), "true".into());
+    }
+    cluster.put_volume(changes, volume);
+    Ok(Outcome::Volume(uid))
 }
 
 fn set_schedules(

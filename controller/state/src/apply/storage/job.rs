@@ -8,7 +8,7 @@ use berth_model::vm::Vm;
 use berth_model::volume::Volume;
 use berth_model::{Bytes, HostUid, Meta, Name, Stamp, Uid, VmUid, VolumeUid};
 
-use super::{copy, derive_uid, layers, not_found, refused};
+use super::{copy, derive_uid, layers, not_found, refused, stream};
 use crate::claims::Operation;
 use crate::{Change, Cluster, Outcome, Rejection};
 
@@ -73,6 +73,7 @@ pub(in crate::apply) fn delete_file(cluster: &mut Cluster, changes: &mut Vec<Cha
 /// Removes a VM for good, and frees its volumes. This is the only way, because its boot disk may need a job.
 pub(in crate::apply) fn remove_vm(cluster: &mut Cluster, changes: &mut Vec<Change>, uid: VmUid) {
     let Some(vm) = cluster.remove_vm(changes, uid) else { return };
+    stream::end_with_vm(cluster, changes, uid);
     release_boot_disk(cluster, changes, &vm);
 
     for volume in vm.all_volumes() {
@@ -116,6 +117,9 @@ pub(super) fn cancel(
 ) -> Result<Outcome, Rejection> {
     let job = find(cluster, uid)?;
     if job.is_running() && !job.is_cancelled {
+        if job.is_stream() {
+            return stream::cancel(cluster, changes, job);
+        }
         let job = Job { is_cancelled: true, gave_way_to: gave_way_to.to_owned(), ..job };
         if job.copies.is_empty() && !job.is_merge() {
             fail(cluster, changes, job, "it was cancelled".into());
@@ -139,7 +143,8 @@ pub(super) fn finish(
         return Err(refused(format!("job {uid} no longer runs on that host")));
     }
     match (&job.action, result) {
-        (_, JobResult::Failed { message }) => {
+        (JobAction::Stream { .. }, JobResult::Done) if !job.is_cancelled => {}
+        (_, JobResult::Failed { message }) if !job.is_stream() => {
             fail(cluster, changes, job, message.clone());
             return Ok(Outcome::Job(uid));
         }
@@ -183,7 +188,11 @@ pub(super) fn finish(
     if let (JobAction::MoveVm, Some(vm)) = (&job.action, job.vm) {
         leave_host(cluster, changes, vm, job.host, true);
     }
+    let successor = stream::successor(cluster, &job);
     end(cluster, changes, job, result.clone());
+    if let Some(next) = successor {
+        cluster.set_job(changes, next.meta.uid, Some(next));
+    }
     Ok(Outcome::Job(uid))
 }
 
@@ -305,6 +314,7 @@ fn fail(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job, message: Str
         | JobAction::Restore
         | JobAction::MoveVm
         | JobAction::Verify
+        | JobAction::Stream { .. }
         | JobAction::Merge { .. }
         | JobAction::Delete { .. } => {}
     }

@@ -18,6 +18,7 @@ mod recreate;
 mod replace;
 mod roles;
 mod snapshot;
+mod stream;
 
 use berth_model::storage::BackupFacts;
 use berth_model::volume::Volume;

@@ -157,9 +157,11 @@ pub(super) fn delete(
         guest.spec.etcd_backups.as_ref().is_some_and(|backups| backups.pool == *name)
             || guest.requests.restore.as_ref().is_some_and(|backup| backup.pool == *name)
     });
+    let copies = cluster.pools().filter(|other| other.copy_source() == Some(name));
     let user = (volumes
         .map(|volume| format!("volume {} of project {}", cluster.volume_label(volume), volume.meta.project)))
     .chain(snapshots.map(|snapshot| format!("snapshot {} of project {}", snapshot.meta.name, snapshot.meta.project)))
+    .chain(copies.map(|copy| format!("its copy {}", copy.meta.name)))
     .chain(classes.map(|class| format!("storage class {}", class.meta.name)))
     .chain(guests.map(|guest| format!("guest cluster {} of project {}", guest.meta.name, guest.meta.project)))
     .chain(jobs.map(|job| format!("job {} ({})", job.meta.uid, job.description)))

@@ -21,7 +21,7 @@ pub(super) fn start(
     changes: &mut Vec<Change>,
     recreation: &Recreation,
 ) -> Result<Outcome, Rejection> {
-    let Recreation { job: uid, backup, project, vm, volumes, host } = recreation;
+    let Recreation { job: uid, backup, project, vm, volumes, host, is_instant } = recreation;
     let found = backup::find(cluster, backup)?;
     if let Some(taken) = volumes.iter().find(|new| cluster.volume(VolumeUid(new.object.uid)).is_some()) {
         return Err(refused(format!("the original of {} exists again", taken.object.name)));
@@ -51,7 +51,11 @@ pub(super) fn start(
         });
         created.push(volume);
     }
+    job.options.is_instant = *is_instant;
     copy::plan(cluster, &mut job, requests)?;
+    if *is_instant {
+        super::stream::check(cluster, &job, &found)?;
+    }
     for (volume, copy) in created.into_iter().zip(&job.copies) {
         if cluster.is_volume_name_taken(project, &volume.meta.name, volume.uid()) {
             return Err(Rejection::NameTaken { kind: "volume".into(), name: volume.meta.name.to_string() });

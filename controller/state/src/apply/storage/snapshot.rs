@@ -60,26 +60,31 @@ pub(super) fn create(
     new: &NewObject,
     request: Request<'_>,
 ) -> Result<Outcome, Rejection> {
-    let Request { source, pool: target, freeze, with_memory, facts } = request;
+    let Request { source, pool: target, freeze, with_memory, mut facts } = request;
     if cluster.snapshot(&new.project, &new.name).is_some() {
         return Err(Rejection::NameTaken { kind: "snapshot or backup".into(), name: new.name.to_string() });
     }
+    let is_backup = target.and_then(|name| cluster.pool(name)).is_some_and(|pool| pool.spec.kind.is_for_backups());
     let (vm, uids) = match source {
         SnapshotSource::Volume(volume) => (None, vec![volume]),
         SnapshotSource::Vm(uid) => {
             let vm = find_undeleted_vm(cluster, uid, Precondition::default())?;
-            let uids = [VolumeUid(uid.0)].into_iter().chain(vm.spec.disks.iter().map(|disk| disk.volume)).collect();
             // User data is sealed for the UID of its VM, and a copy here would be missed when the sealing key is replaced.
-            let spec = VmSpec { user_data: None, ..vm.spec.clone() };
+            let mut spec = VmSpec { user_data: None, ..vm.spec.clone() };
+            if is_backup && cluster.has_layers() {
+                let is_excluded = |uid| cluster.volume(uid).is_some_and(|volume| volume.is_excluded_from_backups());
+                facts.excluded =
+                    spec.disks.extract_if(.., |disk| is_excluded(disk.volume)).map(|disk| disk.name).collect();
+            }
+            let uids = [VolumeUid(uid.0)].into_iter().chain(spec.disks.iter().map(|disk| disk.volume)).collect();
             (Some(SnapshotVm { uid, name: vm.meta.name.clone(), spec, has_memory: with_memory }), uids)
         }
     };
     backup::check_writable(cluster, target)?;
-    let is_backup = target.and_then(|name| cluster.pool(name)).is_some_and(|pool| pool.spec.kind.is_for_backups());
     let description = format!("create {} {}", if is_backup { "backup" } else { "snapshot" }, new.name);
     let mut job = job::new(cluster, new.uid, &new.project, JobAction::Snapshot { freeze }, description);
     job.snapshot = Some(new.name.clone());
-    job.options = CopyOptions { with_memory, is_quick: target.is_none() && cluster.has_layers() };
+    job.options = CopyOptions { with_memory, is_quick: target.is_none() && cluster.has_layers(), is_instant: false };
     let (mut volumes, mut requests) = (Vec::new(), Vec::new());
     for uid in uids {
         let volume = find_volume(cluster, uid, Precondition::default())?;

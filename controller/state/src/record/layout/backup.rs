@@ -30,12 +30,20 @@ stored_enum! {
         NotePoolRead { pool: Uid },
         NoteStateSaved { pool: Uid, schedule: Name, at: Timestamp },
         #[since(4)] TakeOverPool { pool: Name, uid: Uid, expect: Precondition },
+        #[since(4)] SetCopy { pool: Name, settings: Option<CopySettings> },
+        #[since(4)] NoteCopy { pool: Uid, began_at: Timestamp, failure: String },
+        #[since(4)] Exclude { volume: VolumeUid, is_excluded: bool, expect: Precondition },
     }
 }
 
 stored_struct! {
     TimeZone = model::TimeZone { name: String }
-    Retention = model::storage::Retention { last: u32, daily: u32, weekly: u32, monthly: u32 }
+    Retention = model::storage::Retention {
+        last: u32, daily: u32, weekly: u32, monthly: u32;
+        #[tag(1679, since = 4)] yearly: u32,
+    }
+    CopySettings = model::storage::CopySettings { source: Name, keeps_deleted: Millis, bandwidth: Option<Bytes> }
+    PoolCopy = model::storage::PoolCopy { settings: CopySettings, complete_at: Option<Timestamp>, failure: String }
     BackupSchedule = model::storage::BackupSchedule {
         vms: Option<Selector>,
         project: Option<Name>,
@@ -53,10 +61,12 @@ stored_struct! {
         key: Option<SecretRef>,
         schedules: BTreeMap<Name, BackupSchedule>,
         state_saved_at: BTreeMap<Name, Timestamp>,
-        is_being_read: bool,
+        is_being_read: bool;
+        #[tag(1680, since = 4)] copy: Option<PoolCopy>,
     }
     BackupFacts = model::storage::BackupFacts {
-        schedule: Option<(Name, Timestamp)>, is_full: bool, verified_at: Option<Timestamp>, is_bare: bool,
+        schedule: Option<(Name, Timestamp)>, is_full: bool, verified_at: Option<Timestamp>, is_bare: bool;
+        #[tag(1681, since = 4)] excluded: Vec<Name>,
     }
     SavedBackup = crate::storage::SavedBackup { backup: Snapshot, vm: Option<SavedVm>, volumes: Vec<SavedVolume> }
     SavedVm = crate::storage::SavedVm {
@@ -75,6 +85,7 @@ stored_struct! {
         project: Name,
         vm: Option<(SavedVm, VmSpec)>,
         volumes: Vec<SavedVolume>,
-        host: Option<HostUid>,
+        host: Option<HostUid>;
+        #[tag(1682, since = 4)] is_instant: bool,
     }
 }

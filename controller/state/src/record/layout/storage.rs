@@ -55,6 +55,7 @@ stored_enum! {
         Delete { file: DiskFile },
         #[since(3)] Verify,
         #[since(4)] Merge { removed: Vec<DiskFile>, kept: Vec<Uid>, volume: Option<VolumeUid> },
+        #[since(4)] Stream { volumes: Vec<(VolumeUid, DiskFile)> },
     }
     JobResult = model::storage::JobResult {
         Done,
@@ -138,7 +139,7 @@ stored_struct! {
         #[tag(1674, since = 4)] layers: Option<InTree>,
     }
     InTree = model::storage::InTree { tree: Uid, is_snapshot: bool }
-    CopyOptions = model::storage::CopyOptions { with_memory: bool, is_quick: bool }
+    CopyOptions = model::storage::CopyOptions { with_memory: bool, is_quick: bool, is_instant: bool }
     Provenance = model::storage::Provenance { method: CopyMethod, reason: String }
     VolumeStorage = model::storage::VolumeStorage {
         pool: Option<Name>,

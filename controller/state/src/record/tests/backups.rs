@@ -41,8 +41,13 @@ fn backups_golden_bytes() {
     let (mut world, spec, pool, uid) =
         (World::with_pools(), vm_spec(1, Bytes::mib(64)), || name("vault"), new_object("u").uid);
     let source = SnapshotSource::Vm(world.add_running_vm(1, spec.clone(), 1));
-    let facts =
-        BackupFacts { schedule: Some((name("nightly"), NOW)), is_full: true, verified_at: Some(NOW), is_bare: false };
+    let facts = BackupFacts {
+        schedule: Some((name("nightly"), NOW)),
+        is_full: true,
+        verified_at: Some(NOW),
+        is_bare: false,
+        excluded: Vec::new(),
+    };
     let create = BackupCommand::Create { backup: new_object("a"), source, pool: pool(), freeze: Millis(1), facts };
     world.apply_ok(create.clone().into());
     world.finish_jobs(true);
@@ -61,6 +66,7 @@ fn backups_golden_bytes() {
         vm: Some((saved_vm(), spec)),
         volumes: volumes.clone(),
         host,
+        is_instant: false,
     };
     let commands = [
         BackupCommand::SetUpPool {

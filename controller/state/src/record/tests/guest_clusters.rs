@@ -150,7 +150,7 @@ fn settings_backups_and_requests_golden_bytes() {
         flags: [("etcd/a".into(), "b".into())].into(),
         files: vec![AddonFile { name: name("audit"), secret: name("prod-addon-2") }],
     };
-    let retention = Retention { last: 1, daily: 2, weekly: 3, monthly: 4 };
+    let retention = Retention { last: 1, daily: 2, weekly: 3, monthly: 4, yearly: 0 };
     cluster.spec.etcd_backups = Some(EtcdBackupSpec { pool: name("vault"), every: Millis::seconds(60), retention });
     cluster.nodes[0].settings = 7;
     cluster.observed.bound_holders = 1;

@@ -182,6 +182,8 @@ pub(super) fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, St
         row!("SnapshotService/ListVmBackups", Readers, ListSnapshotsRequest { project: project.clone() }),
         of_vm!("SnapshotService/DeleteSnapshot", Operators, DeleteSnapshotRequest),
         row!("SnapshotService/ExportSnapshot", Operators, ExportSnapshotRequest { project: project.clone() }),
+        row!("SnapshotService/ListBackupFiles", Operators, ListBackupFilesRequest { project: project.clone() }),
+        row!("SnapshotService/PlanRestores", Operators, PlanRestoresRequest { project: project.clone() }),
         row!("JobService/GetJob", Readers, GetJobRequest { project: project.clone(), name: job.clone() }),
         row!("JobService/ListJobs", Readers, ListJobsRequest { project: project.clone() }),
         row!("JobService/CancelJob", Operators, CancelJobRequest { project: project.clone(), name: job.clone() }),

@@ -10,6 +10,7 @@ mod lost_disk;
 mod one_writer;
 mod ova;
 mod recovery;
+mod restores;
 mod travel;
 
 use std::path::{Path, PathBuf};

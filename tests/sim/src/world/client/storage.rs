@@ -1,10 +1,13 @@
 //! Requests about pools, copies of disks, and network policies.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use berth_control::admit::{
-    self, CloneVm, CreatePool, CreateSnapshot, CreateVolume, DiskRequest, NetworkObjectRequest, Target,
+    self, CloneVm, CreatePool, CreateSnapshot, CreateVolume, DiskRequest, NetworkObjectRequest, Restore,
+    RestoreOptions, Target,
 };
+use berth_control::backups::Original;
 use berth_control::error::Error;
 use berth_model::network::{NetworkObjectKind, PolicySpec};
 use berth_model::placement::Selector;
@@ -35,6 +38,7 @@ pub(crate) enum StorageOperation {
     CloneVm(CloneVm),
     CreateSnapshot(CreateSnapshot),
     RestoreSnapshot(Name),
+    StartFromBackup(Name, RestoreOptions),
     DeleteSnapshot(Name),
     CancelJob(Uid),
     /// Creates or updates the policy with this name.
@@ -63,6 +67,11 @@ impl StorageOperation {
                     parts: RestoredParts::Disks,
                 }
                 .into()
+            }
+            Self::StartFromBackup(name, options) => {
+                let (count, seal) = (Cell::new(0), super::MemberSealingKey { is_present: true });
+                let fresh_uid = || Uid::from_bits(random.rotate_left(count.replace(count.get() + 1)));
+                Restore::new(view, &named(name.as_str()), options)?.recreate(&Original::default(), &seal, &fresh_uid)?.0
             }
             Self::DeleteSnapshot(name) => StorageCommand::DeleteSnapshot { project, name: name.clone(), expect }.into(),
             Self::CancelJob(job) => StorageCommand::CancelJob { job: *job }.into(),
@@ -132,10 +141,21 @@ pub(super) fn random_operation(rng: &mut Rng, view: &Cluster, max_vms: usize) ->
             }
             StorageOperation::CreateSnapshot(request)
         }
-        72..81 => StorageOperation::RestoreSnapshot(rng.try_pick(&snapshots)?.clone()),
+        number @ 72..81 => {
+            let snapshot = view.snapshot(&Name::default_project(), rng.try_pick(&snapshots)?)?;
+            let has_original = snapshot.vm.as_ref().is_some_and(|vm| view.vms.contains_key(&vm.uid));
+            if snapshot.is_backup() && has_original && number < 77 && vms.len() < max_vms {
+                let name = format!("clone-{}", number % 3);
+                let options =
+                    RestoreOptions { name, storage_class: class, is_instant: true, ..RestoreOptions::default() };
+                StorageOperation::StartFromBackup(snapshot.meta.name.clone(), options)
+            } else {
+                StorageOperation::RestoreSnapshot(snapshot.meta.name.clone())
+            }
+        }
         81..85 => StorageOperation::DeleteSnapshot(rng.try_pick(&snapshots)?.clone()),
         85..89 => {
-            let jobs: Vec<_> = view.running_jobs().filter(|job| !job.copies.is_empty()).collect();
+            let jobs: Vec<_> = view.running_jobs().filter(|job| !job.copies.is_empty() || job.is_stream()).collect();
             StorageOperation::CancelJob(rng.try_pick(&jobs)?.meta.uid)
         }
         89..97 => StorageOperation::SetPolicy(format!("policy-{}", rng.within(0..3)), random_policy(rng)),

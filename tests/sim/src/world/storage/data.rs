@@ -19,7 +19,7 @@ use crate::tally::EventGroup;
 use crate::world::World;
 
 pub(super) const ONE_WRITER: &str = "one writer for each disk";
-const NO_DATA_LOST: &str = "no acknowledged data is lost";
+pub(super) const NO_DATA_LOST: &str = "no acknowledged data is lost";
 
 /// The last write that a disk got; the default is a disk without any.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -72,7 +72,8 @@ impl World {
 
     /// A guest gets this file as a volume.
     pub(super) fn check_content(&mut self, volume: VolumeUid, file: &FileKey) {
-        let actual = self.storage.files.get(file).map(|file| file.content);
+        let has_backup = self.storage.unfilled.get(file).is_none_or(|backup| self.storage.files.contains_key(backup));
+        let actual = self.storage.files.get(file).filter(|_| has_backup).map(|file| file.content);
         let expected = self.storage.expectations.volumes.get(&volume).map(|(content, _)| *content);
         if self.restored_at == 0 && (actual.is_none() || expected.is_some() && actual != expected) {
             let details = format_args!("{volume} is opened as {file:?} with {actual:?}; expected {expected:?}");
@@ -247,6 +248,8 @@ fn job_kind(job: &Job) -> &'static str {
         JobAction::Move { .. } => "volume moved",
         JobAction::MoveVm => "VM moved",
         JobAction::Verify => "backup verified",
-        JobAction::Import { .. } | JobAction::Delete { .. } | JobAction::Merge { .. } => "other job",
+        JobAction::Import { .. } | JobAction::Delete { .. } | JobAction::Merge { .. } | JobAction::Stream { .. } => {
+            "other job"
+        }
     }
 }

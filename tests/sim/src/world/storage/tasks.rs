@@ -14,7 +14,7 @@ use berth_model::storage::{
 use berth_model::{Bytes, Uid, VmUid};
 
 use super::calls::broken_connection_error;
-use super::data::Content;
+use super::data::{Content, NO_DATA_LOST};
 use super::{File, FileKey};
 use crate::bugs::InjectedBug;
 use crate::tally::EventGroup;
@@ -156,7 +156,11 @@ impl World {
                 }
             }
             Work::SaveFirmware { .. } | Work::RemoveImages(_) | Work::Verify { .. } => Attempt::Ended(JobResult::Done),
-            Work::Import { .. } | Work::Export(_) => failed("there is no server and no client for an image"),
+            Work::Stream { .. } if task.is_cancelled => failed("it was cancelled"),
+            Work::Stream { disks, .. } => self.fill_disks(host, disks),
+            Work::Import { .. } | Work::Export(_) | Work::ReadFiles { .. } | Work::CopyPool(_) => {
+                failed("there is no server and no client for that")
+            }
         };
         match attempt {
             Attempt::Continues(pause) => self.schedule_on_host(host, pause, HostEvent::TaskContinues(id)),
@@ -175,6 +179,23 @@ impl World {
     pub(super) fn is_unlucky(&mut self, host: usize) -> bool {
         self.has_random_failures()
             && self.side_rng.chance(if self.hosts[host].failing_step_faults > 0 { 40 } else { 5 })
+    }
+
+    /// Fills at most one, and only if a guest on this host has it open.
+    fn fill_disks(&mut self, host: usize, disks: &[(DiskLocation, DiskLocation)]) -> Attempt {
+        let mut files = disks.iter().map(|(disk, _)| FileKey::of(disk, host));
+        let Some(file) = files.find(|file| self.storage.unfilled.contains_key(file)) else {
+            return Attempt::Ended(JobResult::Done);
+        };
+        if self.storage.users_of(&file).any(|(on, ..)| on == host) && (self.are_faults_over || self.side_rng.chance(10))
+        {
+            let backup = self.storage.unfilled.remove(&file).expect("it was just found");
+            self.checker.count_event(EventGroup::Storage, "disk filled from backup");
+            if self.restored_at == 0 && !self.storage.files.contains_key(&backup) {
+                self.checker.record_violation(NO_DATA_LOST, format_args!("{file:?} has lost its backup"));
+            }
+        }
+        Attempt::Continues(RETRY_DELAY)
     }
 
     fn delete_file(&mut self, host: usize, location: &DiskLocation) -> Attempt {
@@ -231,7 +252,14 @@ impl World {
         if mode == CopyMode::Move && running.len() > 1 && running.iter().any(|copy| copy.content.is_none()) {
             return failed("the VM is running");
         }
-        for (copy, RunningCopy { target, .. }) in copies.iter().zip(&running) {
+        for (copy, RunningCopy { source, target, .. }) in copies.iter().zip(&running) {
+            if self.restored_at == 0 && source.as_ref().is_some_and(|source| self.storage.unfilled.contains_key(source))
+            {
+                self.checker.record_violation(NO_DATA_LOST, format_args!("{source:?} is copied before it is filled"));
+            }
+            self.storage
+                .unfilled
+                .extend(source.clone().filter(|_| copy.options.is_instant).map(|backup| (target.clone(), backup)));
             self.check_only_writer(target, format_args!("task {} on host {host}", task.id));
             self.storage
                 .files

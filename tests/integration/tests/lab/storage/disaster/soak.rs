@@ -17,6 +17,7 @@ use super::backup_names;
 
 /// More than the shortest interval of a schedule.
 const TIMEOUT: Duration = Duration::from_secs(180);
+const CURL: &str = "curl -sSf -m 20 --noproxy * --aws-sigv4 aws:amz:us-east-1:s3 -u access:secret -H x-amz-content-sha256:UNSIGNED-PAYLOAD";
 
 /// Starts SeaweedFS in the network namespace of a controller, where its ports are free. Returns the URL of a bucket.
 async fn start_s3(world: &World, dir: &Path) -> (Child, String) {
@@ -30,9 +31,10 @@ async fn start_s3(world: &World, dir: &Path) -> (Child, String) {
     let mut command = Command::from(world.lab().command_in("c1", "env").unwrap());
     command.arg("-C").arg(dir).arg("weed").args(arguments.split(' ')).stdout(Stdio::null()).stderr(Stdio::null());
     let (server, url) = (command.kill_on_drop(true).spawn().unwrap(), format!("http://{address}:8333/backups"));
-    let put = "curl -sSf -m 20 --noproxy * --aws-sigv4 aws:amz:us-east-1:s3 -u access:secret -H x-amz-content-sha256:UNSIGNED-PAYLOAD -X PUT";
+
     wait_until("the bucket takes objects", TIMEOUT, async || {
-        let run = |rest: String| world.lab().exec_in("c1", &format!("{put} {rest}").split(' ').collect::<Vec<_>>());
+        let run =
+            |rest: String| world.lab().exec_in("c1", &format!("{CURL} -X PUT {rest}").split(' ').collect::<Vec<_>>());
         // The second server has the bucket already.
         drop(run(format!("-H x-amz-bucket-object-lock-enabled:true {url}")));
         // A new server stalls one of its first uploads for many seconds.
@@ -235,4 +237,54 @@ async fn saved_state_finds_later_backups() {
     berth(world, "pool update vault --take-over").await;
     berth(world, "backup create again --vm web").await;
     assert!(berth(world, "backup schedule list").await.contains("state"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_in_a_bucket_with_versions_frees_space_or_says_why_not() {
+    let world = &World::up(1).await;
+    let dir = world.lab().state_dir();
+    shell(dir, "mkdir vault; echo access:secret >s3-keys; od -An -N32 -tx1 /dev/urandom >key");
+    let (_server, url) = start_s3(world, dir).await;
+    let bucket = url.trim_end_matches("/berth");
+    let curl =
+        |rest: &str| world.lab().exec_in("c1", &format!("{CURL} {rest}").split(' ').collect::<Vec<_>>()).unwrap();
+    let wait_for_versions = async |part: &str, are_wanted: bool| {
+        wait_until("the bucket follows", TIMEOUT, async || {
+            let listed = curl(&format!("{bucket}?versions="));
+            if listed.contains(part) == are_wanted { Ok(()) } else { Err(listed) }
+        })
+        .await;
+    };
+    create_pools(world, dir, &url, ["", "--copy-of vault --keep-deleted 1s"]).await;
+    world.add_tiny_image().await;
+    create_vm(world, "db", "--label app=shop").await;
+    for is_locked in [false, true] {
+        if is_locked {
+            let rule = "<Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule>";
+            let lock = format!(
+                "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>{rule}</ObjectLockConfiguration>"
+            );
+            curl(&format!("-X PUT -H content-type:text/xml -d {lock} {bucket}?object-lock="));
+        }
+        berth(world, "backup create nightly --vm db").await;
+        wait_for_versions("/descriptions/", true).await;
+        berth(world, "backup delete nightly").await;
+        wait_until_no_job_runs(world).await;
+        // One pass notes the deletion, and a later one follows it. New settings start that at once.
+        let complete_at = async || berth_json(world, "pool show bucket").await["status"]["copyCompleteAt"].take();
+        for limit in ["4GiB", "3GiB", "2GiB"] {
+            let before = complete_at().await;
+            berth(world, &format!("pool update bucket --bandwidth {limit}")).await;
+            wait_until("a pass ends", TIMEOUT, async || {
+                if complete_at().await == before { Err(before.to_string()) } else { Ok(()) }
+            })
+            .await;
+        }
+        wait_for_versions("berth/series/", is_locked).await;
+        assert!(!curl(&format!("{bucket}?list-type=2")).contains("/chunks/"), "a hidden object is back");
+    }
+    // A new daemon asks the bucket at once.
+    world.stop("h1");
+    world.start("h1");
+    wait_for_output(world, "pool show bucket", "keeps versions of what is deleted").await;
 }

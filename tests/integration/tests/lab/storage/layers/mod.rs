@@ -15,6 +15,7 @@ async fn snapshots_read_as_plain_copies() {
 }
 
 mod soak {
+    use super::super::{ceph, create_shared_pool};
     use super::history::{Victim, run};
     use super::*;
 
@@ -120,5 +121,32 @@ mod soak {
             berth(world, line).await;
         }
         wait_for_output(world, "vm show db", "a disk was used").await;
+    }
+
+    /// Also with discards, which leave no object behind in Ceph.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn backups_stay_incremental_over_restart_and_migration() {
+        let world = &World::up(2).await;
+        let ceph = ceph::create_pool(world).await;
+        berth(world, "storageclass create shared --pool shared --default").await;
+        create_shared_pool(world, "vault", "backup-directory").await;
+        let subject = Subject::create(world, "shared", 1).await;
+        for class in ["shared", "local"] {
+            berth(world, &format!("volume move data --class {class}")).await;
+            subject.save("backup", class, "").await;
+            for verb in ["migrate", "stop --force", "start", "restart --force"] {
+                let (host, name) = (subject.host().await, format!("{class}-{verb:.4}"));
+                if verb != "start" {
+                    subject.scribble(&host);
+                    subject.write(&host, &[(0, 4 << 20..8 << 20, u8::from(verb == "stop --force"))]);
+                }
+                berth(world, &format!("vm {verb} db")).await;
+                let output = subject.save("backup", &name, "").await;
+                assert!(output.contains("incremental") && !output.contains("full-copy"), "{output}");
+                subject.compare(&name).await;
+            }
+        }
+        let images = ceph.run("rbd ls --long vms").unwrap();
+        assert_eq!(images.matches("@backup-").count(), 2, "{images}");
     }
 }
