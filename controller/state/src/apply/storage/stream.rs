@@ -35,7 +35,8 @@ pub(super) fn successor(cluster: &Cluster, restore: &Job) -> Option<Job> {
     let JobAction::Fill { new_vm } = restore.action else { return None };
     let vm = cluster.vms.get(&new_vm.filter(|_| restore.options.is_instant)?)?;
     let volumes = restore.copies.iter().filter_map(|copy| copy.target_volume.zip(copy.source.clone())).collect();
-    let description = format!("fill the disks of VM {} from its backup", vm.meta.name);
+    // Every refusal names the job, and offers to cancel it.
+    let description = format!("fill the disks of VM {} from its backup; cancelling deletes the VM", vm.meta.name);
     let uid = derive_uid(restore.meta.uid, "stream", 0);
     let stream = job::new(cluster, uid, &restore.meta.project, JobAction::Stream { volumes }, description);
     Some(Job { vm: new_vm, snapshot: restore.snapshot.clone(), ..stream })

@@ -105,7 +105,7 @@ async fn start_from_copy(world: &World, brake: &Brake<'_>) {
     let db = Guest::log_in(world, "db").await;
     assert_eq!(db.checksum("data").await, saved);
     let delete_backup = format!("backup delete {}", plan["backup"].as_str().unwrap());
-    assert_refused(world, &delete_backup, "BE-2030", "fill the disks of VM db").await;
+    assert_refused(world, &delete_backup, "BE-2033", "cancelling deletes the VM").await;
     db.run(&format!("echo new | dd of={} seek=3 conv=fsync 2>/dev/null", db.device("data").await)).await;
     let changed = db.checksum("data").await;
     assert_ne!(changed, saved);

@@ -33,9 +33,11 @@ async fn fill_with_crashes(world: &World, brake: &Brake<'_>) {
         started.elapsed()
     );
 
-    let mut check_and_write = async || {
-        wait_for_output(world, "vm list", "Running").await;
-        let db = Guest::log_in(world, "db").await;
+    let mut check_and_write = async |has_booted: bool| {
+        if has_booted {
+            wait_for_output(world, "vm list", "Running").await;
+            Guest::log_in(world, "db").await;
+        }
         assert_eq!(db.checksum("data").await, expected);
         db.run(&format!("dd if=/dev/urandom of={} seek=9 count=1 conv=fsync 2>/dev/null", db.device("data").await))
             .await;
@@ -52,26 +54,27 @@ async fn fill_with_crashes(world: &World, brake: &Brake<'_>) {
     assert_eq!((before.lines().count(), &on_host(first, readers)), (2, &before), "the readers outlive the daemon");
     on_host(first, &format!("kill -9 $({readers})"));
     brake.restart_daemon(first);
-    check_and_write().await;
+    brake.go_to(first, "stream: starting").await;
+    check_and_write(false).await;
 
     let second = if first == "h1" { "h2" } else { "h1" };
     world.lab().power_off(first).unwrap();
     wait_for_output(world, "host list", "Lost").await;
     berth(world, &format!("host confirm-dead {first} --yes-i-am-sure {first}")).await;
-    check_and_write().await;
+    check_and_write(true).await;
 
     for point in ["stream: copied", "stream: recorded"] {
         brake.go_to(second, point).await;
         on_host(second, "kill -9 $(cat /run/libvirt/qemu/berth-*.pid)");
         berth(world, "vm restart db --force").await;
-        check_and_write().await;
+        check_and_write(true).await;
     }
     brake.restart_daemon(second);
     wait_until_no_job_runs(world).await;
     fs::remove_dir_all(vault.join("series")).unwrap();
     berth(world, "snapshot create whole --vm db").await;
     berth(world, "vm restart db --force").await;
-    check_and_write().await;
+    check_and_write(true).await;
     assert_eq!((file_names(&shared, ".unfilled").len(), on_host(second, readers).trim()), (0, ""));
     assert!(shell(&shared, "du -sm . | cut -f 1").trim().parse::<u32>().unwrap() < 200);
 }
