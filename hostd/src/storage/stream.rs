@@ -18,7 +18,7 @@ use berth_model::session::UserData;
 use berth_model::storage::DiskLocation;
 use berth_model::{Uid, VmUid};
 
-use super::outcome::{Result, TaskError, Wait, failure};
+use super::outcome::{Result, TaskError, Wait, failure, require};
 use super::reader::Purpose;
 use super::tasks::{Entry, Tasks};
 use super::{HostStorage, POLL_INTERVAL, lock};
@@ -43,7 +43,7 @@ impl HostStorage {
             self.daemon.check()?;
             if started.elapsed() > SERVER_TIMEOUT {
                 return Err(StorageError::Pool(
-                    "a disk still needs its backup, which cannot be read; see the job that fills it".into(),
+                    "a disk still needs its backup, which cannot be read; see its job, or the manual about quick restores".into(),
                 ));
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -93,9 +93,11 @@ impl Tasks {
         let mut unfilled = Vec::new();
         for (location, backup) in disks {
             let disk = self.storage.disk(location)?;
+            // In a directory that is not mounted, its sidecar is missing too.
+            require!(disk.exists()?, "the disk {} is missing", disk.path.display());
             if disk.is_unfilled()? {
                 self.ensure_server(entry, vm, &disk, backup)?;
-                unfilled.push(disk);
+                unfilled.push((disk, backup));
             }
         }
         let live = self.storage.libvirt.live_domain(vm)?.map(|live| live.disks).unwrap_or_default();
@@ -114,7 +116,7 @@ impl Tasks {
             return Err(Wait::Start.into());
         }
         reached("stream: copied");
-        self.mark_filled(vm, &unfilled)?;
+        self.mark_filled(entry, vm, &unfilled)?;
         reached("stream: recorded");
         // A QEMU that has started meanwhile has the backup below it again.
         Err(Wait::Stream { done, total }.into())
@@ -158,13 +160,16 @@ impl Tasks {
         damage.map_or(Ok(()), |damage| Err(failure!("the backup is damaged: {damage}")))
     }
 
-    fn mark_filled(&self, vm: VmUid, disks: &[Disk]) -> Result<()> {
-        for disk in disks {
+    fn mark_filled(&self, entry: &Entry, vm: VmUid, disks: &[(Disk, &DiskLocation)]) -> Result<()> {
+        for (disk, backup) in disks {
             if !self.storage.libvirt.flush_if_whole(vm, &disk.path)? {
                 return Err(Wait::Start.into());
             }
             // QEMU does not say whether its flush has failed.
             disk.sync()?;
+            let (repository, id) = self.open_backup(entry, backup)?;
+            let size = repository.describe(id).map_or(backup.file.size, |found| found.size);
+            require!(!disk.has_gap_before(size), "QEMU has not written all of {}", disk.path.display());
             disk.remove_sidecar(Sidecar::Unfilled)?;
         }
         Ok(())

@@ -441,6 +441,11 @@ impl Disk {
         self.write_sidecar(Sidecar::Unfilled, b"\n")
     }
 
+    /// False also if its map is too large to be read.
+    pub fn has_gap_before(&self, end: Bytes) -> bool {
+        qemu_img::has_gap_before(&self.path, end).unwrap_or(false)
+    }
+
     pub fn is_unfilled(&self) -> Result<bool, StorageError> {
         Ok(!self.is_device() && self.read_sidecar(Sidecar::Unfilled)?.is_some())
     }

@@ -175,3 +175,11 @@ pub(crate) fn remove_bitmaps(path: &Path, keep: impl Fn(&str) -> bool) -> Result
     }
     Ok(kept)
 }
+
+/// Whether a qcow2 file that a guest may have open leaves a part before `end` to a file below it.
+pub(crate) fn has_gap_before(path: &Path, end: Bytes) -> Result<bool, StorageError> {
+    let (options, length) =
+        (file_options(path, ImageFormat::Qcow2, None) + ",backing=", format!("--max-length={}", end.0));
+    Ok(run("map", ["--force-share", "--output=json", &length, "--image-opts", &options])?
+        .contains("\"present\": false"))
+}

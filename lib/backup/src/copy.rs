@@ -126,7 +126,12 @@ impl Pass<'_> {
                         "{reason}; it was left out, and nothing is deleted until it is repaired or deleted"
                     )));
                 }
-                other => other?,
+                Err(BackupError::NotFound(_)) => {
+                    outcome = outcome
+                        .and_then(|()| Err(BackupError::Store("a backup was deleted before its turn came".into())));
+                }
+                Err(error) => return outcome.and(Err(error)),
+                Ok(()) => {}
             }
         }
         outcome
@@ -148,11 +153,11 @@ impl Pass<'_> {
 
     fn copy_backup(&self, first: BackupId) -> Result<(), BackupError> {
         let from = self.source.open(self.control.cancel)?;
-        let Some(description) = load_description(&*from, first)? else { return Ok(()) };
+        let description = load_description(&*from, first)?.ok_or(BackupError::NotFound(first.backup))?;
         match description.disks.iter().try_for_each(|(_, id)| self.copy_disk(&*from, *id)) {
             Ok(()) => self.target.write_description(&description),
             Err(BackupError::NotFound(_) | BackupError::Damaged(_)) if from.get(&description_key(first))?.is_none() => {
-                Ok(())
+                Err(BackupError::NotFound(first.backup))
             }
             Err(BackupError::NotFound(_) | BackupError::Damaged(_)) => {
                 Err(BackupError::Damaged(format!("backup {}/{} is damaged", description.project, description.name)))
@@ -192,20 +197,27 @@ impl Pass<'_> {
         (now, keeps_deleted): (Timestamp, Millis),
     ) -> Result<(), BackupError> {
         let mut after = BTreeMap::new();
-        let mut is_due = |key: String| {
+        let mut is_due = |key: String, must_stay: bool| {
             let since = before.get(&key).copied().map_or(now, Timestamp::from_millis).min(now);
-            let is_due = now.since(since) >= keeps_deleted;
+            let is_due = !must_stay && now.since(since) >= keeps_deleted;
             after.extend((!is_due).then_some((key, since.as_millis())));
             is_due
         };
+        // A copy that is full or slow may have nothing newer of these.
+        let mut behind: BTreeSet<_> = wanted.disks.keys().map(|id| id.series).collect();
+        for id in present.disks.keys().filter(|id| wanted.disks.contains_key(id)) {
+            behind.remove(&id.series);
+        }
         for id in present.disks.keys().filter(|id| !wanted.disks.contains_key(id)) {
-            if is_due(manifest_key(*id)) {
+            if is_due(manifest_key(*id), behind.contains(&id.series)) {
                 self.report(0)?;
                 self.target.delete(*id, self.control.cancel)?;
             }
         }
         for (directory, parts) in present.states.iter().filter(|(state, _)| !wanted.states.contains_key(*state)) {
-            if is_due(directory.clone()) {
+            let series = directory.trim_end_matches(|letter| letter != '/');
+            let newer = || wanted.states.keys().filter(|state| state.starts_with(series));
+            if is_due(directory.clone(), newer().count() > 0 && !newer().any(|state| present.has_state(state))) {
                 let store = self.open_target()?;
                 parts.iter().rev().try_for_each(|key| store.delete(key))?;
                 store.prune(&format!("{directory}/"));

@@ -392,7 +392,9 @@ pub(super) async fn apply_volume(
     }
     let is_true = |value: &String| value.eq_ignore_ascii_case("true");
     let was_excluded = current.metadata.labels.get(Volume::EXCLUSION_LABEL).is_some_and(is_true);
-    if let Some(is_excluded) = exclusion.as_ref().map(is_true).filter(|is_excluded| *is_excluded != was_excluded) {
+    // Unlike other labels, it ends when it is missing: nobody must believe in backups that are not made.
+    let is_excluded = exclusion.as_ref().is_some_and(is_true);
+    if is_excluded != was_excluded {
         let (write, kind) = plain_write(None, volume::check_command(&unchanged.project, &unchanged.name));
         let request = v1::UpdateVolumeRequest { write, exclude_from_backups: Some(is_excluded), ..unchanged };
         change!(session, options, &kind, volume::service_client, update_volume as UpdateVolume, request)?;

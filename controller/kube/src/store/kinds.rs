@@ -7,7 +7,7 @@ use berth_control::admit::{self, UpdateProject, UpdateVolume};
 use berth_model::Name;
 use berth_model::kube::{KubeKind, KubeObject};
 use berth_model::volume::Volume;
-use berth_state::storage::StorageCommand;
+use berth_state::storage::{BackupCommand, StorageCommand};
 use berth_state::{Cluster, LabelChanges, Precondition};
 use serde_json::Value;
 
@@ -241,6 +241,15 @@ pub(super) fn update_volume(draft: &mut Draft, change: Change<'_>, old: &Value, 
     if was_protected != is_protected && is_protected != volume.is_delete_protected() {
         let (volume, expect) = (volume.uid(), Precondition::default());
         draft.push(change.actor, StorageCommand::ProtectVolume { volume, is_protected, expect })?;
+    }
+    let [was_excluded, is_excluded] = [old, claim].map(|claim| {
+        claim["metadata"]["labels"][Volume::EXCLUSION_LABEL]
+            .as_str()
+            .is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    });
+    if was_excluded != is_excluded {
+        let (volume, expect) = (volume.uid(), Precondition::default());
+        draft.push(change.actor, BackupCommand::Exclude { volume, is_excluded, expect })?;
     }
     let field = "spec.resources.requests.storage";
     match requested_size(&claim["spec"]) {

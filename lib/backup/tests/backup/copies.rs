@@ -87,3 +87,17 @@ fn location_with_its_own_backups_becomes_no_copy() {
     add_backup(&copy, "own", &["-P 1 0 1M"]);
     assert_fails(follow(&copy, &source, Some(0)), "backups of its own");
 }
+
+#[test]
+fn last_backup_stays_until_a_newer_one_has_come() {
+    let ((_source_dir, source), (_copy_dir, copy)) = (directory(), directory());
+    let disk = add_backup(&source, "a", &["-P 1 0 1M"]);
+    follow(&copy, &source, Some(0)).unwrap();
+    disk.backup(&source, "b", None);
+    source.delete(id("a"), &RUNNING).unwrap();
+    for expected in ["a", "b"] {
+        [1000, 2000].into_iter().try_for_each(|now| follow(&copy, &source, Some(now))).unwrap();
+        assert_eq!(names(&copy), [expected]);
+        source.write_description(&description("b")).unwrap();
+    }
+}
