@@ -283,6 +283,16 @@ pub fn rename_vm(view: &Cluster, target: &Target, new_name: &str) -> Result<Body
 
 /// Validates a change of a VM's spec. Apply checks which fields a placed VM may still change.
 pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<Body, Error> {
+    // Scripts rely on the restart for a larger disk, at which cloud-init enlarges the file system.
+    change_spec(view, target, request, false)
+}
+
+pub(super) fn change_spec(
+    view: &Cluster,
+    target: &Target,
+    request: &UpdateVm,
+    grows_live: bool,
+) -> Result<Body, Error> {
     let UpdateVm { fields, new_values } = request;
     let requested_fields: BTreeSet<&str> = fields.iter().map(String::as_str).collect();
     if requested_fields.is_empty() {
@@ -373,7 +383,7 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
     reserve::check(view, &vm.meta.name, Some(current), &spec)?;
     match &vm.assignment {
         None => spec::check_fits_some_host(view, &spec)?,
-        Some(current) if !applies_in_place(view, vm, &spec) => {
+        Some(current) if !applies_in_place(view, &vm.spec, &spec, grows_live && view.can_grow_boot_disk(vm)) => {
             return resize::resize_stopped(view, vm, current, spec.clone(), expect)
                 .map_err(|error| resize::name_earlier_code(error, &vm.spec, &spec));
         }
@@ -385,9 +395,8 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
 
 /// Whether a VM takes a new spec without a restart: other rules, run and migration settings, other CDs and prefixes, and
 /// more CPUs and memory up to its maximum, unless it is pinned.
-fn applies_in_place(view: &Cluster, vm: &Vm, to: &VmSpec) -> bool {
-    let from = &vm.spec;
-    let disk_size = if view.can_grow_boot_disk(vm) { to.disk_size.max(from.disk_size) } else { from.disk_size };
+fn applies_in_place(view: &Cluster, from: &VmSpec, to: &VmSpec, may_grow_disk: bool) -> bool {
+    let disk_size = if may_grow_disk { to.disk_size.max(from.disk_size) } else { from.disk_size };
     let may_change_cds = view.has_hardware_options() && from.guest.can_change_live_to(&to.guest);
     let mut nics = from.nics.clone();
     for (nic, new) in nics.iter_mut().zip(&to.nics) {

@@ -11,7 +11,7 @@ use berth_state::{Body, Cluster, Precondition, Rejection};
 use super::fields::{check_labels, parse_new_volume_name, parse_project};
 use super::find::{Target, find_class, find_host_uid, find_snapshot, find_snapshot_disk, find_volume};
 use super::spec;
-use super::vm::{UpdateVm, update_vm};
+use super::vm::UpdateVm;
 use super::vm_request::CreateVm;
 use crate::error::{Error, ErrorKind};
 
@@ -185,7 +185,7 @@ pub fn update_volume(view: &Cluster, target: &Target, request: &UpdateVolume) ->
         let fields = size.map(|_| "disk_size_bytes").into_iter().chain(iops.or(bandwidth).map(|_| "guest.hardware"));
         let new_values = CreateVm { disk_size: size, hardware: Some(hardware), ..CreateVm::default() };
         let request = UpdateVm { fields: fields.map(String::from).collect(), new_values };
-        return update_vm(view, &Target::named(&target.project, vm.meta.name.as_str()), &request);
+        return super::vm::change_spec(view, &Target::named(&target.project, vm.meta.name.as_str()), &request, true);
     }
     let size = size.map(Bytes);
     if let Some(size) = size {
