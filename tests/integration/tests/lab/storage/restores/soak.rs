@@ -7,7 +7,7 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn filling_survives_every_crash() {
-    let world = &World::up(2).await;
+    let world = &World::up_with_liveness_percent(2, 25).await;
     world.add_tiny_image().await;
     let brake = Brake::new(world);
     brake.during(Box::pin(fill_with_crashes(world, &brake))).await;
