@@ -323,7 +323,16 @@ impl World {
         for host in self.hosts() {
             let api = self.api("c1");
             wait_until(&format!("host {host} has reported"), Duration::from_secs(60), async || {
-                api.host(&host).await.map_err(|status| status.to_string())
+                let found = api.host(&host).await.map_err(|status| status.to_string())?;
+                let inventory = found.inventory.unwrap_or_default();
+                // They come last, and the defaults of a new VM depend on them. Earlier releases have none.
+                let is_recent = inventory
+                    .versions
+                    .iter()
+                    .any(|version| version.starts_with("berth-hostd ") && !version.contains(" 0.2."));
+                let lacks_machines =
+                    is_recent && inventory.machines.is_none_or(|machines| machines.machine_types.is_empty());
+                if lacks_machines { Err("it offers no machine types yet".into()) } else { Ok(()) }
             })
             .await;
         }

@@ -27,13 +27,16 @@ pub(super) struct MachineChoice<'a> {
     rules: &'a Rules,
     /// The host of a placed VM, which must be able to start it again.
     own_host: Option<&'a Host>,
-    /// All but lost hosts of an earlier release, which may never return, or only after an upgrade.
+    /// Without lost hosts of an earlier release, which may never return, and daemons that are still asking libvirt.
     hosts: Vec<&'a Host>,
 }
 
 impl<'a> MachineChoice<'a> {
     pub(super) fn new(view: &'a Cluster, rules: &'a Rules, own_host: Option<&'a Host>) -> Self {
-        let counts = |host: &&Host| host.inventory.machines.can_migrate() || host.liveness != Liveness::Lost;
+        let counts = |host: &&Host| {
+            host.inventory.machines.can_migrate()
+                || host.liveness != Liveness::Lost && !host.inventory.has_release_0_4()
+        };
         Self { view, rules, own_host, hosts: view.hosts.values().map(AsRef::as_ref).filter(counts).collect() }
     }
 

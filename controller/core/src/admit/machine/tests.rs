@@ -70,6 +70,14 @@ fn default_is_the_best_that_all_hosts_offer() {
 }
 
 #[test]
+fn starting_daemon_does_not_change_the_default() {
+    let starting =
+        Inventory { versions: vec![Inventory::daemon_version("0.4.0")], ..MachineShape::with_cores(8).inventory() };
+    let world = world_of([host_with("Intel", &INTEL, &TYPES), starting]);
+    assert_eq!(chosen(&world, &create_vm_request("web")), "Icelake-Server pc-q35-10.0");
+}
+
+#[test]
 fn vm_keeps_the_cpu_of_its_host_without_a_good_common_model() {
     let default_in = |world: &World| chosen(world, &create_vm_request("web"));
     let intel = || host_with("Intel", &INTEL, &TYPES);
