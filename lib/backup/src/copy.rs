@@ -11,7 +11,7 @@ use berth_model::{Millis, Timestamp};
 
 use crate::catalog::{description_key, load_description};
 use crate::damage::ChunkLoader;
-use crate::repository::{Store, in_parallel_with, load_manifest, manifest_key};
+use crate::repository::{Purpose, Store, in_parallel_with, load_manifest, manifest_key};
 use crate::{BackupError, BackupId, Control, Repository, chunk, etcd, states};
 
 /// Tells since when the source lacks what the copy still has. Only a location that has it loses anything.
@@ -220,7 +220,7 @@ impl Pass<'_> {
             if is_due(directory.clone(), newer().count() > 0 && !newer().any(|state| present.has_state(state))) {
                 let store = self.open_target()?;
                 parts.iter().rev().try_for_each(|key| store.delete(key))?;
-                store.prune(&format!("{directory}/"));
+                store.prune(&format!("{directory}/"), &|_| Purpose::Deleted);
             }
         }
         if after == *before {

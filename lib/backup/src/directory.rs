@@ -13,7 +13,7 @@ use berth_model::Timestamp;
 use nix::errno::Errno;
 
 use crate::BackupError;
-use crate::repository::{MAX_OBJECT_BYTES, Store};
+use crate::repository::{MAX_OBJECT_BYTES, Purpose, Store};
 
 pub(crate) struct Directory<'a>(pub(crate) &'a Path);
 
@@ -90,7 +90,7 @@ impl Store for Directory<'_> {
         Ok(Timestamp::from_millis(millis.unwrap_or_default()))
     }
 
-    fn prune(&self, prefix: &str) {
+    fn prune(&self, prefix: &str, _: &dyn Fn(&str) -> Purpose) {
         remove_empty(&self.0.join(prefix));
     }
 }

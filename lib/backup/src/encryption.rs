@@ -13,7 +13,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use ring::{hkdf, hmac};
 
 use crate::BackupError;
-use crate::repository::Store;
+use crate::repository::{Purpose, Store};
 
 const SALT_BYTES: usize = 32;
 
@@ -107,8 +107,8 @@ impl Store for Encrypted<'_> {
         self.store.written_at(name)
     }
 
-    fn prune(&self, prefix: &str) {
-        self.store.prune(prefix);
+    fn prune(&self, prefix: &str, purpose_of: &dyn Fn(&str) -> Purpose) {
+        self.store.prune(prefix, purpose_of);
     }
 
     fn chunk_name(&self, data: &[u8]) -> Sha256Digest {

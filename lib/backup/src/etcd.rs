@@ -4,7 +4,7 @@ use berth_model::session::UserData;
 use berth_model::storage::EtcdAction;
 use berth_model::{Timestamp, Uid};
 
-use crate::repository::{NEVER_CANCELLED, Store};
+use crate::repository::{NEVER_CANCELLED, Purpose, Store};
 use crate::{BackupError, Repository};
 
 pub(crate) const DESCRIPTION: &str = "description";
@@ -66,6 +66,8 @@ fn prune(store: &dyn Store, prefix: &str, is_garbage: impl Fn(Timestamp) -> bool
     // After a crash, no backup must look complete that is not.
     garbage.sort_by_key(|key| !key.ends_with(DESCRIPTION));
     garbage.iter().try_for_each(|key| store.delete(key))?;
-    store.prune(prefix);
+    store.prune(prefix, &|key| {
+        if time_of(key).is_some_and(&is_garbage) { Purpose::Deleted } else { Purpose::MayBeNeeded }
+    });
     Ok(())
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicBool;
 
 use berth_model::Uid;
 
-use crate::repository::{NEVER_CANCELLED, Store};
+use crate::repository::{NEVER_CANCELLED, Purpose, Store};
 use crate::{BackupError, Key, Repository};
 
 const MARKER: &str = "berth-backup-pool";
@@ -147,7 +147,7 @@ fn try_all_requests(store: &dyn Store, pool: Uid) -> Result<(), BackupError> {
     is_listed &= store.directories("probes/")?.contains(&pool.to_string());
     store.delete(&name)?;
     let is_deleted = store.get(&name)?.is_none();
-    store.prune("probes/");
+    store.prune("probes/", &|_| Purpose::Deleted);
     match [(is_read, "return"), (is_listed, "list"), (is_deleted, "delete")].iter().find(|(works, _)| !works) {
         Some((_, action)) => Err(BackupError::Store(format!(
             "the store does not {action} an object that was just written; check the pool's location"

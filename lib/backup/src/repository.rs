@@ -59,7 +59,16 @@ pub(crate) trait Store {
         chunk::sha256(data)
     }
     /// Removes what deletions have left below a prefix: empty directories, or hidden versions.
-    fn prune(&self, _prefix: &str) {}
+    fn prune(&self, _prefix: &str, _purpose_of: &dyn Fn(&str) -> Purpose) {}
+}
+
+/// Whether a bucket may lose the earlier versions of an object. They are the way back if somebody else has deleted it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Purpose {
+    Deleted,
+    /// By all backups that can be seen.
+    Unused,
+    MayBeNeeded,
 }
 
 #[derive(Clone, Debug)]
@@ -134,7 +143,12 @@ impl Repository {
             self.open(cancel)?;
             self.in_parallel(keys, cancel, |store, key| store.delete(key))?;
         }
-        store.prune(&format!("series/{}/", id.series));
+        store.prune(&format!("series/{}/", id.series), &|key| match chunk::digest_in(key) {
+            _ if key == manifest_key(id) || key == description_key(id) => Purpose::Deleted,
+            Some(digest) if used.contains(&digest) => Purpose::MayBeNeeded,
+            _ if key.starts_with(&chunk::prefix(id.series)) => Purpose::Unused,
+            _ => Purpose::MayBeNeeded,
+        });
         Ok(())
     }
 

@@ -19,7 +19,7 @@ use roxmltree::{Document, Node};
 use rusty_s3::Method;
 use url::Url;
 
-use crate::repository::{MAX_OBJECT_BYTES, Store};
+use crate::repository::{MAX_OBJECT_BYTES, Purpose, Store};
 use crate::{BackupError, Credentials};
 
 /// With the default delay they span 15 s.
@@ -220,9 +220,9 @@ impl Store for Bucket<'_> {
         Ok(Timestamp::from_millis(time.and_then(|time| time.as_millisecond().try_into().ok()).unwrap_or_default()))
     }
 
-    fn prune(&self, prefix: &str) {
+    fn prune(&self, prefix: &str, purpose_of: &dyn Fn(&str) -> Purpose) {
         if self.keeps_versions.get() {
-            self.free_hidden_versions(prefix);
+            self.free_hidden_versions(prefix, purpose_of);
         }
     }
 }

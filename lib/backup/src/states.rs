@@ -6,7 +6,7 @@ use std::io::Write;
 use berth_model::Timestamp;
 use berth_model::storage::StatePart;
 
-use crate::repository::{NEVER_CANCELLED, Store};
+use crate::repository::{NEVER_CANCELLED, Purpose, Store};
 use crate::{BackupError, Repository};
 
 pub(crate) const LAST_SUFFIX: &str = "-last";
@@ -45,7 +45,9 @@ impl Repository {
         // After a crash, no state must look complete that is not.
         garbage.sort_by_key(|key| !key.ends_with(LAST_SUFFIX));
         garbage.iter().try_for_each(|key| store.delete(key))?;
-        store.prune(&prefix);
+        store.prune(&prefix, &|key| {
+            if garbage.iter().any(|deleted| deleted == key) { Purpose::Deleted } else { Purpose::MayBeNeeded }
+        });
         Ok(())
     }
 

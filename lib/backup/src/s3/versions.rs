@@ -1,24 +1,52 @@
 //! Frees the space of deleted objects in a bucket that keeps versions.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use rusty_s3::Method;
 
 use super::{Bucket, KEPT_VERSIONS, child_text, is_plain_path, parse_xml};
 use crate::BackupError;
-use crate::repository::{Store, in_parallel_with};
+use crate::repository::{Purpose, Store, in_parallel_with};
+
+/// So long an operator can bring back what somebody else has deleted.
+const GRACE_DAYS: i64 = 30;
 
 /// Each by its key and its ID.
 #[derive(Default)]
 struct Hidden {
     versions: Vec<(String, String)>,
     markers: Vec<(String, String)>,
+    /// In seconds, by the clock of the server.
+    deleted_at: BTreeMap<String, i64>,
+}
+
+impl Hidden {
+    /// Returns a deleted object that may be needed. It may be the manifest that uses any chunk.
+    fn spare_needed(&mut self, purpose_of: &dyn Fn(&str) -> Purpose) -> Option<String> {
+        let now = self.deleted_at.values().copied().max().unwrap_or_default();
+        let is_old = |key: &str| self.deleted_at.get(key).is_some_and(|at| now - at > GRACE_DAYS * 86_400);
+        let missed = self.deleted_at.keys().find(|key| purpose_of(key) == Purpose::MayBeNeeded && !is_old(key));
+        for list in [&mut self.versions, &mut self.markers] {
+            list.retain(|(key, _)| match purpose_of(key) {
+                Purpose::Deleted => true,
+                Purpose::Unused if missed.is_none() => true,
+                Purpose::Unused | Purpose::MayBeNeeded => is_old(key),
+            });
+        }
+        missed.cloned()
+    }
 }
 
 impl Bucket<'_> {
     /// A failure is no error, because the owner may want the versions to stay. The pool shows it.
-    pub(super) fn free_hidden_versions(&self, prefix: &str) {
-        let note = match self.remove_hidden(prefix) {
-            Ok(()) => None,
+    pub(super) fn free_hidden_versions(&self, prefix: &str, purpose_of: &dyn Fn(&str) -> Purpose) {
+        let note = match self.remove_hidden(prefix, purpose_of) {
+            Ok(None) => None,
+            Ok(Some(key)) => Some(
+                format!("the bucket keeps versions for {GRACE_DAYS} days, because {key} was deleted otherwise")
+                    .into_bytes(),
+            ),
             Err(BackupError::Cancelled) => return,
             Err(error) => Some(format!("the bucket keeps versions of what is deleted ({error})").into_bytes()),
         };
@@ -28,8 +56,11 @@ impl Bucket<'_> {
         }
     }
 
-    fn remove_hidden(&self, prefix: &str) -> Result<(), BackupError> {
-        let Hidden { versions, markers } = self.list_hidden(prefix)?;
+    /// Returns an object for whose sake some are left.
+    fn remove_hidden(&self, prefix: &str, purpose_of: &dyn Fn(&str) -> Purpose) -> Result<Option<String>, BackupError> {
+        let mut hidden = self.list_hidden(prefix)?;
+        let missed = hidden.spare_needed(purpose_of);
+        let Hidden { versions, markers, .. } = hidden;
         let Self { url, region, credentials, http, cancel, .. } = self;
         let connect = || Bucket::new(url.as_str(), region, credentials, http, cancel);
         // Without its marker, a version that is left would be the object again.
@@ -38,7 +69,7 @@ impl Bucket<'_> {
                 bucket.request(Method::Delete, &bucket.object_url(key), &[("versionId", id)], &Bytes::new()).map(drop)
             })?;
         }
-        Ok(())
+        Ok(missed)
     }
 
     fn list_hidden(&self, prefix: &str) -> Result<Hidden, BackupError> {
@@ -71,6 +102,10 @@ impl Bucket<'_> {
                 let key = child_text(entry, "Key").filter(|key| key.starts_with(&full_prefix)).ok_or_else(invalid)?;
                 let id = child_text(entry, "VersionId").ok_or_else(invalid)?;
                 list.extend(is_plain_path(key).then(|| (key[base.len()..].to_owned(), id.to_owned())));
+                if is_plain_path(key) && child_text(entry, "IsLatest") == Some("true") {
+                    let time = child_text(entry, "LastModified").and_then(|text| text.parse::<jiff::Timestamp>().ok());
+                    hidden.deleted_at.insert(key[base.len()..].to_owned(), time.ok_or_else(invalid)?.as_second());
+                }
             }
             let next = ["NextKeyMarker", "NextVersionIdMarker"].map(|name| child_text(root, name).map(str::to_owned));
             match child_text(root, "IsTruncated") {
@@ -78,6 +113,31 @@ impl Bucket<'_> {
                 Some("true") if next[0].is_some() && next != after => after = next,
                 _ => return Err(invalid()),
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_that_somebody_else_has_hidden_keeps_its_versions_for_a_month() {
+        let purpose_of = |key: &str| match key {
+            "own" => Purpose::Deleted,
+            "chunk" => Purpose::Unused,
+            _ => Purpose::MayBeNeeded,
+        };
+        for (days, removed) in [(30, "own"), (31, "own chunk hidden")] {
+            let mut hidden = Hidden {
+                versions: ["own", "chunk", "hidden", "overwritten"].map(|key| (key.to_owned(), String::new())).into(),
+                markers: Vec::new(),
+                deleted_at: [("own", days), ("chunk", days), ("hidden", 0)]
+                    .map(|(key, day)| (key.to_owned(), day * 86_400))
+                    .into(),
+            };
+            assert_eq!(hidden.spare_needed(&purpose_of).is_some(), days == 30);
+            assert_eq!(hidden.versions.into_iter().map(|(key, _)| key).collect::<Vec<_>>().join(" "), removed);
         }
     }
 }
