@@ -43,6 +43,7 @@ const PROTO_FILES: &[&str] = &[
     "host_storage",
     "ceph",
     "host_ceph",
+    "host_group",
     "host_control",
     "outage",
     "manifest",

@@ -36,6 +36,7 @@ const OPTIONS: &[(&str, &[&str])] = &[
     ("boot_disk.volume", &["boot-volume"]),
     ("disks", &["volume"]),
     ("devices", &["device"]),
+    ("portals", &["portal"]),
     ("witness_lun", &["witness"]),
     ("media", &["cd"]),
     ("grace_ms", &["grace"]),

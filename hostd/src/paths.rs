@@ -20,4 +20,6 @@ pub struct Paths {
     pub jobs_dir: PathBuf,
     /// Directory of the keys and settings for Ceph.
     pub ceph_dir: PathBuf,
+    /// Directory of the locks and turns of volume groups.
+    pub groups_dir: PathBuf,
 }

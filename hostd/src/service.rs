@@ -229,6 +229,7 @@ fn create_dirs(config: &Config) -> Result<Paths, StartError> {
         frozen_guests_dir: config.run_dir.join("frozen"),
         jobs_dir: config.run_dir.join("jobs"),
         ceph_dir: config.ceph_dir(),
+        groups_dir: config.run_dir.join("groups"),
     };
     create_dir(&config.data_dir, 0o700)?;
     create_dir(&config.images_dir, 0o755)?;

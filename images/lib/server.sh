@@ -47,7 +47,8 @@ NETWORK
     chroot "$root" systemctl --quiet enable systemd-networkd run-given
     # Tests start Prometheus and the NFS server themselves; timers would take time at random moments.
     chroot "$root" systemctl --quiet disable prometheus nfs-server nfs-blkmap nfs-client.target rpcbind.service rpcbind.socket
-    rm -f "$root"/etc/systemd/system/multi-user.target.wants/{frr,keepalived}.service
+    rm -f "$root"/etc/systemd/system/multi-user.target.wants/{frr,keepalived,rtslib-fb-targetctl,targetclid}.service
+    rm -f "$root"/etc/systemd/system/{sysinit,sockets}.target.wants/multipathd.*
     chroot "$root" systemctl --quiet disable apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub_all.timer
 }
 

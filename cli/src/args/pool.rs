@@ -30,7 +30,7 @@ pub(crate) enum Verb {
         /// Limit for the sizes of all disks together, relative to the capacity: 150%
         #[arg(long, value_name = "PERCENT", value_parser = parse_overcommit, required_unless_present_any = ["devices", "witness", "no_witness", "monitors", "take_over", "stop_copying", "keep_deleted", "bandwidth"])]
         overcommit: Option<u32>,
-        /// LUN to add, by its name in /dev/disk/by-id; may be repeated. Volumes overwrite its data
+        /// LUN to add, by its name in /dev/disk/by-id; may be repeated. Volumes overwrite its data. For shared-lvm, also one that has grown
         #[arg(long = "device", value_name = "ID")]
         devices: Vec<String>,
         /// LUN of the pool, at least 64MiB, by which failover sees which hosts live; it holds no volume, and its data is
@@ -82,9 +82,21 @@ pub(crate) struct Create {
     /// For lvm-thin: volume group and thin pool
     #[arg(long, value_name = "GROUP/POOL")]
     pub(crate) thin_pool: Option<String>,
-    /// For block: a LUN, by its name in /dev/disk/by-id; may be repeated. Volumes overwrite its data
+    /// For shared-lvm and block: a LUN, by its name in /dev/disk/by-id; may be repeated. Volumes overwrite its data
     #[arg(long = "device", value_name = "ID")]
     pub(crate) devices: Vec<String>,
+    /// For shared and backup directories: an export that every host mounts, at --path or /mnt/berth/NAME
+    #[arg(long, value_name = "SERVER:/PATH", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) nfs: Option<String>,
+    /// Options of that mount: vers=4.2,nconnect=4
+    #[arg(long, value_name = "LIST")]
+    pub(crate) nfs_options: Option<String>,
+    /// For LUNs: an iSCSI portal at which every host logs in; repeat it for multipath
+    #[arg(long = "portal", value_name = "HOST[:PORT]")]
+    pub(crate) portals: Vec<String>,
+    /// The iSCSI target at these portals
+    #[arg(long, value_name = "IQN")]
+    pub(crate) target: Option<String>,
     /// For block: the one of its LUNs, at least 64MiB, by which failover sees which hosts live; it holds no volume
     #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) witness: Option<String>,
@@ -123,7 +135,7 @@ pub(crate) struct Create {
     /// For directories with disks: give each disk all its space at its first use, which suits databases
     #[arg(long)]
     pub(crate) preallocate: bool,
-    /// Limit for the sizes of all disks together, relative to the capacity [default: 400%, or 100% with --preallocate]
+    /// Limit for the sizes of all disks together, relative to the capacity [default: 400%, or 100% with --preallocate and for shared-lvm]
     #[arg(long, value_name = "PERCENT", value_parser = parse_overcommit)]
     pub(crate) overcommit: Option<u32>,
     /// Return as soon as the cluster has accepted the request

@@ -128,6 +128,10 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
         path,
         thin_pool,
         devices,
+        nfs,
+        nfs_options,
+        portals,
+        target,
         ceph_pool,
         monitors,
         ceph_user,
@@ -159,6 +163,10 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
         path,
         thin_pool,
         devices,
+        nfs,
+        nfs_options,
+        portals,
+        target,
         ceph_pool,
         monitors,
         ceph_user,
@@ -173,6 +181,7 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
         schedules: None,
         copy: copy_of.map(|source| copy_spec(source, copying)),
     };
+    machine_details::require_if(session, spec.has_server(), "--nfs or --portal").await?;
     let has_newer_settings = spec.has_newer_settings();
     let spec = spec
         .to_wire(false)

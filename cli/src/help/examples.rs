@@ -188,6 +188,8 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
             "berth pool create fast --kind directory --path /srv/nvme",
             "berth pool create nfs --kind shared-directory --path /mnt/nfs",
             "berth pool create thin --kind lvm-thin --thin-pool vg0/vms",
+            "berth pool create nas --kind shared-directory --nfs 10.0.0.9:/tank/vms",
+            "berth pool create array --kind shared-lvm --device wwn-0x6001405a --portal 10.0.0.9 --target iqn.2005-10.com.example:vms",
             "berth pool create ceph --kind rbd --ceph-pool vms --monitor 10.0.0.1,10.0.0.2 --secret ceph-key",
             "berth pool create san --kind block --device wwn-0x6001405a --device wwn-0x6001405b",
             "berth pool create vault --kind backup-directory --path /mnt/backups",

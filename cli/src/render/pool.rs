@@ -50,6 +50,9 @@ pub(crate) fn show(pool: &PoolView, style: Style) -> String {
         ("Kind", spec.kind.clone()),
         ("Location", location(spec)),
     ];
+    rows.extend(spec.nfs.clone().map(|export| ("NFS", export)));
+    rows.extend(spec.nfs_options.clone().map(|options| ("NFS options", options)));
+    rows.extend(spec.target.as_ref().map(|target| ("iSCSI", format!("{target} at {}", spec.portals.join(", ")))));
     rows.extend((!spec.monitors.is_empty()).then(|| ("Monitors", spec.monitors.join(", "))));
     rows.extend(spec.ceph_user.as_ref().map(|user| ("User", format!("client.{user}"))));
     rows.extend((!status.health.is_empty()).then(|| ("Health", single_line(&status.health))));

@@ -4,7 +4,6 @@ use berth_model::Name;
 use berth_model::ceph::{Ceph, CephDiskState, CephHealth, CephKeys, CephMember, CephOrder, CephStage, ClusterWork};
 use berth_model::host::{Host, Liveness};
 use berth_model::session::UserData;
-use berth_model::storage::PoolKind;
 use berth_state::Cluster;
 
 use crate::admit::decrypt_secret;
@@ -54,9 +53,7 @@ pub(crate) fn order(
     }
     let mut luns = Vec::new();
     for pool in view.pools().filter(|_| !disks.is_empty()) {
-        if let PoolKind::Block { devices } = &pool.spec.kind {
-            luns.extend_from_slice(devices);
-        }
+        luns.extend_from_slice(pool.spec.kind.luns());
     }
     Some(CephOrder {
         fsid: ceph.meta.uid,

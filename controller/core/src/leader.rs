@@ -19,6 +19,8 @@ mod directories;
 mod drains;
 mod duty;
 mod fencing;
+mod group_rounds;
+mod group_turns;
 mod guards;
 mod handovers;
 mod images;
@@ -89,6 +91,8 @@ pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLi
         AnyDuty::new(start_order::StartsAndStops::default()),
         AnyDuty::new(merges::Merges::default()),
         AnyDuty::new(pool_copies::PoolCopies::default()),
+        AnyDuty::new(group_turns::GroupTurns::default()),
+        AnyDuty::new(group_rounds::GroupRounds::default()),
     ]
 }
 

@@ -3,7 +3,6 @@
 use berth_control::{Environment as _, admit};
 use berth_model::Uid;
 use berth_model::access::Right;
-use berth_model::storage::PoolKind;
 use berth_pki::{ExpectedPeer, Role};
 use berth_proto::status::to_status;
 use berth_proto::v1;
@@ -86,9 +85,7 @@ impl Service {
             }
             Change::ReplaceDisk(wish) => {
                 for pool in view.pools() {
-                    if let PoolKind::Block { devices } = &pool.spec.kind {
-                        order.luns.extend_from_slice(devices);
-                    }
+                    order.luns.extend_from_slice(pool.spec.kind.luns());
                 }
                 ("ReplaceSystemDisk", &wish.name, wish.device.clone())
             }

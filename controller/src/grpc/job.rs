@@ -29,6 +29,11 @@ pub(super) fn to_wire(view: &Cluster, job: &Job) -> v1::Job {
 }
 
 pub(super) async fn with_progress(context: &ServiceContext, view: &Cluster, job: &Job) -> v1::Job {
+    if let Some(pool) = view.awaited_group(job).filter(|_| job.is_running()) {
+        let cause = view.group_obstacle(pool).map(|cause| format!(": {cause}")).unwrap_or_default();
+        let phase = format!("waiting for volumes in pool {}{cause}", pool.meta.name);
+        return v1::Job { progress: Some(v1::JobProgress { phase, ..Default::default() }), ..to_wire(view, job) };
+    }
     let progress = match view.host_of_job(job).and_then(|host| view.hosts.get(&host)).filter(|_| job.is_running()) {
         Some(host) if view.runs_tasks(host) => {
             context.hosts.storage.progress(host, job.task_id()).await.map(Into::into)

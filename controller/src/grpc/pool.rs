@@ -9,7 +9,9 @@ use berth_control::{Answer, Error, ErrorKind};
 use berth_model::access::Right;
 use berth_model::host::{Host, Liveness};
 use berth_model::image::Sha256Digest;
-use berth_model::storage::{BackupSchedule, ImageInPool, Pool, PoolKind, PoolOnHost, RbdPool, StorageClassSpec};
+use berth_model::storage::{
+    BackupSchedule, ImageInPool, Pool, PoolKind, PoolOnHost, PoolServer, RbdPool, StorageClassSpec,
+};
 use berth_model::volume::IoLimits;
 use berth_model::{Bytes, Meta, Millis, Name};
 use berth_proto::v1;
@@ -47,11 +49,16 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
             spec.location = path;
         }
         PoolKind::LvmThin { volume_group, thin_pool } => spec.location = format!("{volume_group}/{thin_pool}"),
-        PoolKind::Block { devices } => spec.devices = devices,
+        PoolKind::Block { devices } | PoolKind::SharedLvm { devices } => spec.devices = devices,
         PoolKind::S3 { url, region, secret: _ } => (spec.location, spec.region) = (url, region),
         PoolKind::Rbd(RbdPool { monitors, pool, user, secret: _ }) => {
             (spec.location, spec.monitors, spec.user) = (pool, monitors, user);
         }
+    }
+    match pool.spec.server.clone() {
+        Some(PoolServer::Nfs { export, options }) => (spec.nfs, spec.nfs_options) = (export, options),
+        Some(PoolServer::Iscsi { portals, target }) => (spec.portals, spec.target) = (portals, target),
+        None => {}
     }
     let mut hosts: Vec<_> = view.hosts.values().map(|host| host_to_wire(view, pool, host)).collect();
     hosts.sort_by(|a, b| a.host.cmp(&b.host));
@@ -72,7 +79,7 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
         ready_hosts,
         space,
         hosts,
-        health: view.pool_health(pool).unwrap_or_default().into(),
+        health: view.group_obstacle(pool).unwrap_or_else(|| view.pool_health(pool).unwrap_or_default().into()),
         missing_images: if kind.stores_images() { missing_images(view, pool) } else { Vec::new() },
         being_read: pool.backups.is_being_read,
         copy_complete_at_ms: pool.backups.copy.as_ref().and_then(|copy| Some(copy.complete_at?.as_millis())),
@@ -178,6 +185,10 @@ fn host_to_wire(view: &Cluster, pool: &Pool, host: &Host) -> v1::PoolHost {
             wire.space =
                 Some(v1::PoolSpace { capacity_bytes: space.capacity.0, free_bytes: space.free.0, booked_bytes });
         }
+        (Err(_), Some(PoolOnHost::Unavailable { reason })) if reason.contains(PoolOnHost::PREPARING) => {
+            wire.checked = !pool.group.failure.is_empty();
+            wire.reason.clone_from(if wire.checked { &pool.group.failure } else { reason });
+        }
         (Err(_), Some(PoolOnHost::Unavailable { reason })) => wire.reason.clone_from(reason),
         (Err(_), _) => wire.reason = "the host has not checked it yet".into(),
     }
@@ -241,6 +252,10 @@ impl PoolService for Service {
             user,
             preallocate,
             copy,
+            nfs,
+            nfs_options,
+            portals,
+            target,
         } = request.spec.ok_or_else(|| error::missing("spec"))?;
         let backups = BackupPoolRequest {
             access,
@@ -259,6 +274,7 @@ impl PoolService for Service {
             user,
             overcommit_percent,
             preallocates: preallocate,
+            server: admit::ServerRequest { nfs, nfs_options, portals, target },
         };
         let done = self
             .0

@@ -135,6 +135,14 @@ pub fn mark_restored(cluster: &Cluster, takes_over: bool) -> Cluster {
     let mark = |meta: &mut Meta| drop(meta.annotations.insert(Meta::RESTORED_ANNOTATION.into(), "true".into()));
     for pool in cluster.pools().filter(|pool| pool.spec.kind.is_shared() && !pool.is_read_only()) {
         let mut pool = pool.clone();
+        if pool.spec.kind.is_group() {
+            let group = &mut pool.group;
+            (group.turn, group.may_have_unknown_turn) = (None, true);
+            let users = cluster.hosts.values().filter(|host| host.inventory.has_release_0_4());
+            group.users.extend(users.map(|host| host.uid()));
+            // The original may have created these volumes and removed them again.
+            group.changes.retain(|change| change.job().is_none());
+        }
         if takes_over {
             pool.meta.annotations.remove(Meta::RESTORED_ANNOTATION);
         } else {

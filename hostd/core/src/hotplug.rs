@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_model::network::MacAddress;
 use berth_model::session::{DesiredVm, PlacedVm};
 use berth_model::vm::{DeviceKey, TableCache};
-use berth_model::{Bytes, Millis, VmUid};
+use berth_model::{Bytes, Millis, VmUid, VolumeUid};
 
 use crate::backend::ObservedDomain;
 use crate::clock::BootTime;
@@ -138,10 +138,16 @@ pub(crate) fn next_step(
     next
 }
 
+/// In a volume group, a start must not wait for the host that enlarges volumes. So the disk may be smaller than desired.
+pub(crate) fn grows_while_running(volume: VolumeUid, locations: &DiskLocations) -> bool {
+    locations.get(&volume).is_some_and(|location| location.pool.kind.is_group())
+}
+
 /// A scan cannot tell the size. The growth of a running VM counts as a change of its devices, so most VMs need no step.
 pub(crate) fn next_growth(desired: &DesiredVm, state: &HotplugState, locations: &DiskLocations) -> Option<Step> {
     let (vm, boot_size) = (desired.placed.vm, Some(desired.placed.disk_size));
-    let is_due = desired.plug_count > 0 && state.boot_size != boot_size;
+    let is_due =
+        (desired.plug_count > 0 || grows_while_running(VolumeUid(vm.0), locations)) && state.boot_size != boot_size;
     is_due.then(|| Step::Adjust { vm, devices: Vec::new(), boot_size, locations: locations.clone() })
 }
 

@@ -17,7 +17,6 @@ use crate::element::Element;
 use crate::execute::LibvirtBackend;
 use crate::ffi::block as ffi;
 use crate::inspect::{DomainAccessError, array_items};
-use crate::xml::disk::DiskKind;
 
 /// Bitmaps with other names belong to other programs.
 pub const BITMAP_PREFIX: &str = "berth-";
@@ -63,7 +62,7 @@ impl LibvirtBackend {
             for BackupDisk { disk, bitmap, parent_bitmap, other_bitmaps, .. } in &disks {
                 let is_needed = |name: &str| parent_bitmap.iter().chain(other_bitmaps).any(|needed| needed == name);
                 let (node, kept) = remove_bitmaps(domain, disk, is_needed)?;
-                let is_persistent = disk.kind == DiskKind::Qcow2File;
+                let is_persistent = disk.kind.is_qcow2();
                 monitor(
                     domain,
                     "block-dirty-bitmap-add",

@@ -217,6 +217,7 @@ pub(crate) fn read_disks(domain: &Domain) -> Result<Vec<LiveDisk>, DomainAccessE
 fn parse_disk(disk: Node<'_, '_>) -> Option<LiveDisk> {
     let path_of = |node: Node<'_, '_>| disk::source_path(node).map(PathBuf::from);
     let kind = match disk.attribute("type") {
+        Some("block") if child(disk, "driver")?.attribute("type") == Some("qcow2") => DiskKind::Qcow2Device,
         Some("block") => DiskKind::RawDevice,
         Some("network") => DiskKind::Rbd(Box::new(CephSource::of_disk(disk)?)),
         _ => DiskKind::Qcow2File,

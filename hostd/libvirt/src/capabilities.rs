@@ -90,6 +90,10 @@ pub struct Capabilities {
     pub page_sizes_kib: Vec<u64>,
     /// Whether QEMU can fill a guest's memory with threads on the NUMA node of that memory.
     pub has_working_thread_contexts: bool,
+    /// Otherwise QEMU may crash when its main thread flushes such a disk, as at every pause.
+    pub has_working_iothreads_for_ceph: bool,
+    /// Whether qcow2 can pass a discard on and keep the cluster, also in a merge.
+    pub keeps_discarded_clusters: bool,
 }
 
 /// A feature that is probed by translating a domain. Fixture files have the names of the variants.
@@ -183,6 +187,8 @@ pub struct ProbeAnswers {
     pub model_features: BTreeMap<String, CpuFeatures>,
     /// Such as 9,000,000 for 9.0.0.
     pub libvirt_version: u32,
+    /// In the same form.
+    pub qemu_version: u32,
     /// The JSON files that describe the installed firmware.
     pub firmware_descriptors: Vec<String>,
     /// Whether one is installed that can refuse writes.
@@ -276,6 +282,9 @@ impl Capabilities {
             numa_nodes: nodes,
             page_sizes_kib,
             has_working_thread_contexts: answers.libvirt_version >= FIRST_LIBVIRT_WITH_WORKING_THREAD_CONTEXTS,
+            keeps_discarded_clusters: answers.libvirt_version >= 9_005_000 && answers.qemu_version >= 9_001_000,
+            // In these versions, the driver completes a request in the disk's thread even if another thread has made it.
+            has_working_iothreads_for_ceph: !matches!(answers.qemu_version, 9_000_000..10_000_007 | 10_001_000..10_001_003),
         })
     }
 
@@ -337,6 +346,7 @@ impl ProbeAnswers {
                 closest_cpu_model,
                 model_features,
                 libvirt_version: connection.get_lib_version().map_err(failed)?,
+                qemu_version: connection.get_hyp_version().map_err(failed)?,
                 firmware_descriptors: machine::read_firmware_descriptors(),
                 has_virtiofsd: crate::xml::virtiofs::is_installed(),
             })

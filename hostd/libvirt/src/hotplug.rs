@@ -269,6 +269,10 @@ fn grow_disk(domain: &Domain, target: &str, size: Bytes) -> Result<(), DomainAcc
         return Ok(());
     }
     let live = block::find_disk(domain, target)?;
+    // Only a QEMU grows it, and this one may not write.
+    if live.is_read_only && live.kind == disk::DiskKind::Qcow2Device {
+        return Ok(());
+    }
     // QEMU does not resize a disk with a bitmap that was in use during a crash.
     backup::remove_bitmaps(domain, &live, |_| true)?;
     // LVM rounds sizes up, and a device is used whole.

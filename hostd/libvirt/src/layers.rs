@@ -89,8 +89,15 @@ impl LibvirtBackend {
 
     /// Starts to write a layer into the one below it. For the top this is a mirror; any other ends by itself.
     pub fn start_merge(&self, vm: VmUid, disk: &LiveDisk, upper: &Path) -> Result<(), BackendError> {
+        let chain: Vec<PathBuf> = [std::slice::from_ref(&disk.path), &disk.lower].concat();
+        let position = chain.iter().position(|layer| layer == upper);
         let (name, upper) = (disk.name.clone(), (upper != disk.path).then(|| upper.display().to_string()));
         self.run_on_disks(vm, "merging a layer of", move |domain| {
+            // The one below gets the data, and the one above another path in its header.
+            let neighbours = position.into_iter().flat_map(|at| [at.checked_sub(1), Some(at + 1)]).flatten();
+            let written: Vec<_> = neighbours.filter_map(|at| chain.get(at)).collect();
+            crate::apparmor::remove_denials(&domain.get_uuid_string()?, &written)
+                .map_err(|error| unexpected(format!("its profile for AppArmor cannot be changed: {error}")))?;
             Ok(ffi::start_commit(domain, &name, upper.as_deref())?)
         })
     }
@@ -151,14 +158,14 @@ pub(crate) fn create_snapshot(
         let Some((_, path)) = files.iter().find(|(name, _)| *name == disk.name) else {
             return element.attr("snapshot", "no");
         };
+        let kind = DiskKind::of_qcow2(path);
         element
             .attr("snapshot", "external")
+            .attr("type", kind.source_type())
+            .child(Element::new("driver").attr("type", "qcow2").children(kind.table_cache(disk.table_cache)))
             .child(
-                Element::new("driver")
-                    .attr("type", "qcow2")
-                    .children(DiskKind::Qcow2File.table_cache(disk.table_cache)),
+                Element::new("source").attr(if kind == DiskKind::Qcow2File { "file" } else { "dev" }, path.display()),
             )
-            .child(Element::new("source").attr("file", path.display()))
     });
     let memory = memory.map(|path| Element::new("memory").attr("snapshot", "external").attr("file", path.display()));
     let xml = Element::new("domainsnapshot").children(memory).child(Element::new("disks").children(disks)).render();

@@ -8,6 +8,7 @@
 //! A domain without Berth's metadata, or with that of another cluster, is never shown, changed or stopped (invariant:
 //! Foreign domains are untouched).
 
+mod apparmor;
 pub mod backup;
 pub mod block;
 pub mod capabilities;

@@ -379,6 +379,7 @@ pub(super) fn open_repository(
         | PoolKind::Directory { .. }
         | PoolKind::SharedDirectory { .. }
         | PoolKind::LvmThin { .. }
+        | PoolKind::SharedLvm { .. }
         | PoolKind::Rbd(_)
         | PoolKind::Block { .. } => return Err(failure!("pool {} holds no backups", pool.name)),
     };

@@ -28,7 +28,8 @@ impl Tasks {
             let chain = || self.storage.disk(location).map(|disk| (disk.path, disk.lower));
             let before = chain()?;
             let exported = self.export_disk(entry, location, &path);
-            if exported.is_err() && chain()? != before {
+            // In a group, no lock has kept a merge on another host away.
+            if (exported.is_err() || location.pool.kind.is_group()) && chain()? != before {
                 return Err(Wait::Layers.into());
             }
             exported?;

@@ -262,6 +262,7 @@ fn needs_image(work: &Work, digest: Sha256Digest) -> bool {
         | Work::Verify { .. }
         | Work::Stream { .. }
         | Work::CopyPool(_)
+        | Work::Group { .. }
         | Work::ReadFiles { .. }
         | Work::Delete(_) => false,
     }

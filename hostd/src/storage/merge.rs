@@ -4,8 +4,9 @@
 //! is mirrored, and the guest stays paused from its switch until the list knows of it.
 
 use std::thread;
+use std::time::Duration;
 
-use berth_host::layers::{LayerError, LayerTree, Merge};
+use berth_host::layers::{Layer, LayerError, LayerTree, Merge};
 use berth_hoststorage::disk::Disk;
 use berth_hoststorage::layers::TreeFiles;
 use berth_libvirt::block::LiveDisk;
@@ -21,6 +22,8 @@ use super::{POLL_INTERVAL, lock};
 
 /// Number of polls for which a paused guest waits for the last writes of a merge: about 10 s.
 const MAX_PAUSED_POLLS: u32 = 500;
+/// After this time without a request, restored controllers may have given the layers to another host.
+const MAX_SILENCE: Duration = Duration::from_secs(30);
 
 impl Tasks {
     pub(super) fn merge(&self, entry: &Entry, task: &MergeTask) -> Result<JobResult> {
@@ -30,7 +33,14 @@ impl Tasks {
             self.release_guest(vm);
         }
         self.attached_disks(entry, task.vm)?;
-        let first = task.removed.first().map(|location| self.storage.disk(location)).transpose()?;
+        let mut first = task.removed.first().map(|location| self.storage.disk(location)).transpose()?;
+        // The volume of a failed snapshot is about to be retired, and only a list can refuse its job.
+        if let Some(disk) =
+            first.as_mut().filter(|disk| disk.is_in_group() && disk.tree().path_of(Layer::BASE).exists())
+        {
+            disk.tree().begin()?;
+            disk.read_layers()?;
+        }
         // The first snapshot of a disk may have failed before it began the tree.
         let Some(mut first) = first.filter(Disk::is_in_tree) else { return Ok(result(Vec::new())) };
         let files = first.tree();
@@ -55,9 +65,17 @@ impl Tasks {
             {
                 self.merge_live(entry, task.revision, (vm, &disk), &first, &tree, merge).map_err(wait_for_readers)?;
             } else {
+                let mut read_by_guest =
+                    tree.disks().flat_map(|disk| tree.layer_of(disk)).flat_map(|top| tree.chain(top));
+                require!(
+                    !task.needs_guest || read_by_guest.all(|layer| layer != merge.upper),
+                    "its VM has stopped; the merge is repeated"
+                );
+                let is_in_group = first.is_in_group();
+                let is_wanted = || !is_in_group || entry.silence() < MAX_SILENCE;
                 self.storage.load_image(&mut first)?;
                 files
-                    .merge_data(&tree, merge, first.backing(), &entry.monitor)
+                    .merge_data(&tree, merge, first.backing(), &entry.monitor, &is_wanted)
                     .map_err(|error| wait_for_readers(error.into()))?;
                 reached("merge: written");
                 files.change(task.revision, |tree| tree.finish_merge(merge.upper))?;
@@ -101,7 +119,7 @@ impl Tasks {
         if files.read()?.is_some_and(|tree| tree.layers().contains(&merge.upper)) {
             libvirt.live_domain(vm)?.ok_or(Wait::Guest("has stopped"))?;
             return Err(failure!(
-                "QEMU could not merge the layers; check whether pool {} is full or has failed",
+                "QEMU could not merge the layers; check whether pool {} is full or has failed, or stop the VM",
                 member.location.pool.name
             ));
         }

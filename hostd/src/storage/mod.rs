@@ -11,6 +11,7 @@ pub(crate) mod disk_faults;
 mod export;
 mod files;
 pub(crate) mod firmware;
+mod group;
 mod guest;
 mod guest_export;
 mod guestfish;
@@ -27,6 +28,7 @@ mod probe;
 pub mod reader;
 mod record;
 mod search;
+mod servers;
 mod stream;
 pub mod tasks;
 mod thin;
@@ -48,6 +50,7 @@ use berth_hoststorage::images::Images;
 use berth_hoststorage::monitor::Monitor;
 use berth_hoststorage::moved;
 use berth_hoststorage::pool::Pools;
+use berth_hoststorage::pool::group::check_room;
 use berth_libvirt::{BaseImage, DiskFormat, DiskKind, HostIoSupport, LibvirtBackend, SpareSlots, VolumeFile};
 use berth_model::image::Sha256Digest;
 use berth_model::storage::{DiskFile, DiskLocation, Pool, PoolKind, PoolRef};
@@ -108,7 +111,7 @@ impl HostStorage {
     pub fn open(paths: &Paths, libvirt: LibvirtBackend) -> Result<Self, StorageError> {
         Ok(Self {
             images: Images::open(&paths.images, &paths.image_scan_cache)?,
-            pools: Pools::new(&paths.volumes, &paths.ceph_dir)?,
+            pools: Pools::new(&paths.volumes, &paths.ceph_dir, &paths.groups_dir)?,
             images_changed: Notify::new(),
             ceph_booking_changed: Notify::new(),
             libvirt,
@@ -192,6 +195,9 @@ impl HostStorage {
     ) -> Result<(), StorageError> {
         let location = locate(volume, None, size, locations);
         let kind = &location.pool.kind;
+        if kind.is_group() {
+            return check_room(&self.disk(&location)?.path, size);
+        }
         if kind.has_overlays() || matches!(kind, PoolKind::Rbd(_)) { Ok(()) } else { self.disk(&location)?.grow() }
     }
 
@@ -204,7 +210,7 @@ impl HostStorage {
             tracing::warn!(%volume, %error, "a restored cluster would not find this disk; the next start tries again");
         }
         self.take_over(user.vm, user.stamp, disk)?;
-        if !is_new && !disk.is_unfilled()? {
+        if !is_new && !disk.is_in_group() && !disk.is_unfilled()? {
             disk.grow()?;
         }
         let DiskLocation { pool, file } = &disk.location;
@@ -280,6 +286,7 @@ impl HostStorage {
             base_image: disk.backing().map(to_libvirt_image),
             kind: match disk.pool.as_ceph() {
                 Some(pool) => DiskKind::Rbd(Box::new(self.ceph_source(disk.location.pool.uid, pool)?)),
+                None if disk.is_in_group() => DiskKind::Qcow2Device,
                 None if disk.is_device() => DiskKind::RawDevice,
                 None => DiskKind::Qcow2File,
             },

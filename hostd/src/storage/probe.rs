@@ -19,7 +19,7 @@ use super::{HostStorage, lock};
 use crate::driver::Handle;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Claiming a bucket takes a dozen requests in turn, and the first use of Ceph loads its libraries. The leader waits 15 s.
+/// Claiming a bucket takes a dozen requests in turn, and the first use of Ceph or LVM is slow. The leader waits 15 s.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the answer of an S3 store counts, because each request may cost money.
 const S3_PROBE_INTERVAL: Duration = Duration::from_secs(60);
@@ -64,23 +64,25 @@ impl Tasks {
         let claims_bucket = probe.may_initialise && matches!(probe.pool.kind, PoolKind::S3 { .. });
         let meets_ceph = matches!(probe.pool.kind, PoolKind::Rbd(_)) && !self.ceph_connections().knows(pool);
         let storage = Arc::clone(&self.storage);
-        let answer = timeout(if claims_bucket || meets_ceph { CLAIM_TIMEOUT } else { PROBE_TIMEOUT }, async {
-            let mut last = last.lock_owned().await;
-            spawn_blocking(move || {
-                if let (PoolKind::S3 { .. }, Some((request, time, state))) = (&probe.pool.kind, &*last)
-                    && *request == probe
-                    && time.elapsed() < S3_PROBE_INTERVAL
-                {
-                    return Ok(state.clone());
-                }
-                lock(&self.storage.running_probes).insert(pool, Instant::now());
-                let state = self.pool_state(&probe);
-                lock(&self.storage.running_probes).remove(&pool);
-                state.inspect(|state| *last = Some((probe, Instant::now(), state.clone())))
-            })
-            .await
-            .map_err(|panic| failure!("{panic}"))?
-        });
+        let meets_lvm = probe.pool.kind.is_group() && last.try_lock().is_ok_and(|last| last.is_none());
+        let answer =
+            timeout(if claims_bucket || meets_ceph || meets_lvm { CLAIM_TIMEOUT } else { PROBE_TIMEOUT }, async {
+                let mut last = last.lock_owned().await;
+                spawn_blocking(move || {
+                    if let (PoolKind::S3 { .. }, Some((request, time, state))) = (&probe.pool.kind, &*last)
+                        && *request == probe
+                        && time.elapsed() < S3_PROBE_INTERVAL
+                    {
+                        return Ok(state.clone());
+                    }
+                    lock(&self.storage.running_probes).insert(pool, Instant::now());
+                    let state = self.pool_state(&probe);
+                    lock(&self.storage.running_probes).remove(&pool);
+                    state.inspect(|state| *last = Some((probe, Instant::now(), state.clone())))
+                })
+                .await
+                .map_err(|panic| failure!("{panic}"))?
+            });
         let answer = answer.await;
         if matches!(answer, Ok(Ok(_))) {
             if lock(&storage.failed_probes).remove(&pool).is_some() {
@@ -97,6 +99,7 @@ impl Tasks {
     }
 
     fn pool_state(&self, probe: &PoolProbe) -> Result<PoolOnHost> {
+        let lost_path = self.servers.ensure_connected(probe)?;
         if matches!(probe.pool.kind, PoolKind::BackupDirectory { .. }) {
             // The value that proves a shared directory would replace that of the restored cluster.
             self.repository(&probe.pool, None, &probe.access)?.check_not_superseded()?;
@@ -110,6 +113,9 @@ impl Tasks {
         } else {
             self.storage.pools.probe(probe)?.state()?
         };
+        if let (Some(cause), PoolOnHost::Ready { capabilities, .. }) = (lost_path, &mut state) {
+            capabilities.health = cause;
+        }
         if probe.pool.kind.is_for_backups() {
             let repository = self.repository(&probe.pool, probe.secret.as_ref(), &probe.access)?;
             match probe.access.access {

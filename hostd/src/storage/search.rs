@@ -143,6 +143,7 @@ impl Tasks {
             is_standalone: provenance.is_some() && !disk.is_overlay()?,
             provenance,
             owner: owner.map(|file| file.owner),
+            needed_backup: disk.needed_backup()?,
             tree,
         }))
     }

@@ -67,7 +67,7 @@ impl Tasks {
         let server = NbdServer::start(&target.content()?.options, &self.nbd_socket(entry)?, Access::ReadWrite)?;
         ServedBackup::open(repository, id)?.mark_empty_parts(server.export())?;
         server.stop()?;
-        target.mark_unfilled()?;
+        target.mark_unfilled(backup)?;
         Ok(description.attachment)
     }
 
@@ -169,7 +169,7 @@ impl Tasks {
             disk.sync()?;
             let (repository, id) = self.open_backup(entry, backup)?;
             let size = repository.describe(id).map_or(backup.file.size, |found| found.size);
-            require!(!disk.has_gap_before(size), "QEMU has not written all of {}", disk.path.display());
+            require!(!disk.has_gap_before(size)?, "QEMU has not written all of {}", disk.path.display());
             disk.remove_sidecar(Sidecar::Unfilled)?;
         }
         Ok(())

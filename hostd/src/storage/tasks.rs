@@ -31,6 +31,7 @@ use super::files::OpenBackups;
 use super::images::UploadState;
 use super::outcome::{Outcome, Result};
 use super::probe::LastProbe;
+use super::servers::Servers;
 use super::stream::StreamState;
 use super::{HostStorage, lock};
 use crate::config::Config;
@@ -72,6 +73,7 @@ pub struct Tasks {
     pub(super) known_pools: Mutex<HashMap<Uid, (PoolRef, LastProbe)>>,
     pub(super) suspect_chunks: SuspectChunks,
     pub(super) open_backups: OpenBackups,
+    pub(super) servers: Servers,
     /// Held by whoever works on the guest of a VM, or on the copy of a pool, which has its UID here.
     pub(super) guest_locks: Mutex<HashMap<VmUid, Arc<Mutex<()>>>>,
     /// When the bandwidth limit allows the next bytes to another host.
@@ -98,7 +100,7 @@ enum Queue {
     PoolImages,
     PoolCopies,
     Files,
-    /// Without a limit, because guests wait for them.
+    /// Without a limit, because guests or other hosts wait for them.
     Streams,
     Quick,
 }
@@ -127,7 +129,7 @@ impl Queue {
             Work::Merge(_) => Self::Merges,
             Work::CopyPool(_) => Self::PoolCopies,
             Work::ReadFiles { .. } => Self::Files,
-            Work::Stream { .. } => Self::Streams,
+            Work::Stream { .. } | Work::Group { .. } => Self::Streams,
             Work::Copy { .. } | Work::Export(_) => Self::Copies,
             Work::Verify { .. } => Self::Verifications,
             Work::Delete(disk) if disk.pool.kind.is_for_backups() => Self::Backups,
@@ -201,6 +203,7 @@ impl Tasks {
             known_pools: Mutex::default(),
             suspect_chunks: SuspectChunks::default(),
             open_backups: OpenBackups::default(),
+            servers: Servers::default(),
             guest_locks: Mutex::default(),
             next_transfer: Mutex::new(Instant::now()),
             entries: Mutex::default(),
@@ -327,6 +330,7 @@ impl Tasks {
             Work::Merge(merge) => return self.merge(entry, merge),
             Work::Export(disk) => self.export(entry, disk)?,
             Work::Stream { vm, disks } => self.stream(entry, *vm, disks)?,
+            Work::Group { pool, boot, work } => self.work_on_group(entry, pool, boot, work)?,
             Work::CopyPool(copy) => self.copy_pool(entry, copy)?,
             Work::ReadFiles { disks, path, is_listing } => self.read_files(entry, disks, path, *is_listing)?,
         }

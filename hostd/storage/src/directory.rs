@@ -10,6 +10,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
+use berth_model::storage::VolumeGroup;
 use nix::fcntl::{AtFlags, OFlag, OpenHow, RenameFlags, ResolveFlag, openat2, renameat2};
 use nix::sys::stat::{FileStat, Mode, fstatat};
 use nix::sys::statvfs::fstatvfs;
@@ -197,6 +198,9 @@ impl AsFd for Directory {
 
 /// Like [`Directory::open_file`], for a directory that is not open.
 pub(crate) fn open_path(path: &Path) -> Result<File, StorageError> {
+    if VolumeGroup::has_path(path) {
+        return crate::pool::group::open_volume(path);
+    }
     let (dir, name) = split_path(path)?;
     dir.open_file(&name).map_err(StorageError::io("opening", path))
 }

@@ -18,6 +18,7 @@ use crate::layers::{TreeFiles, space_of};
 use crate::monitor::Monitor;
 use crate::notes::Notes;
 use crate::overlay::{check_header, read_header};
+use crate::pool::group::GroupPool;
 use crate::pool::{CloneSource, Pool, Pools};
 use crate::sidecar::{Sidecar, scratch_name};
 use crate::sparse::{self, BlockHasher, Blocks};
@@ -96,8 +97,11 @@ impl Disk {
 
     /// Any file may have one, because controllers that were restored from a backup do not know of later snapshots.
     pub fn tree(&self) -> TreeFiles {
-        let file = &self.location.file;
-        TreeFiles::new(self.pool.directory().path(), file.tree().unwrap_or(file.id))
+        let group = self.pool.as_group().map(GroupPool::device_directory);
+        TreeFiles::new(
+            group.as_deref().unwrap_or_else(|| self.pool.directory().path()),
+            self.location.file.tree_or_id(),
+        )
     }
 
     pub const fn is_in_tree(&self) -> bool {
@@ -106,7 +110,11 @@ impl Disk {
 
     /// Call this after its tree has changed.
     pub fn read_layers(&mut self) -> Result<(), StorageError> {
-        if self.is_device() {
+        let can_have_layers = match self.pool.as_group() {
+            Some(group) => group.map_tree(self.location.file.tree_or_id())?,
+            None => !self.is_device(),
+        };
+        if !can_have_layers {
             return Ok(());
         }
         let (files, id) = (self.tree(), self.location.file.id);
@@ -148,6 +156,11 @@ impl Disk {
 
     fn chain(&self) -> Vec<PathBuf> {
         [std::slice::from_ref(&self.path), &self.lower].concat()
+    }
+
+    /// Then it is qcow2 on a device, and only QEMU may change its top: no lock keeps out a program on a host that wakes late.
+    pub const fn is_in_group(&self) -> bool {
+        self.location.pool.kind.is_group()
     }
 
     /// Also true in Ceph. Otherwise it is a qcow2 file.
@@ -248,7 +261,7 @@ impl Disk {
     }
 
     pub fn open(&self) -> Result<File, StorageError> {
-        if self.is_device() {
+        if self.is_device() && !self.is_in_group() {
             File::open(&self.path).map_err(StorageError::io("opening", &self.path))
         } else {
             directory::open_path(&self.path)
@@ -274,7 +287,7 @@ impl Disk {
             return ceph.content(self.location.file.id);
         }
         let file = self.open()?;
-        if !self.is_device() {
+        if !self.is_device() || self.is_in_group() {
             return Content::of_chain(&self.chain(), self.backing());
         }
         let size = sparse::length_of(&file).map_err(StorageError::io("reading", &self.path))?;
@@ -300,7 +313,9 @@ impl Disk {
         }
         let paths = self.backing().map_or_else(|| self.chain(), |image| vec![image.path.clone()]);
         // Any layer may have the partition table.
-        let sizes = paths.iter().filter_map(|path| berth_diskformat::sector_size(&File::open(path).ok()?).ok());
+        let read =
+            if self.is_in_group() { berth_diskformat::sector_size_of_qcow2 } else { berth_diskformat::sector_size };
+        let sizes = paths.iter().filter_map(|path| read(&File::open(path).ok()?).ok());
         Ok(sizes.max().unwrap_or(512))
     }
 
@@ -436,14 +451,17 @@ impl Disk {
     }
 
     /// The header then names a file that does not exist, so that nothing takes the disk for a whole one.
-    pub fn mark_unfilled(&self) -> Result<(), StorageError> {
+    pub fn mark_unfilled(&self, backup: &DiskLocation) -> Result<(), StorageError> {
         qemu_img::set_backing_path(&self.path, Path::new("/its-data-is-still-in-a-backup"), ImageFormat::Raw)?;
-        self.write_sidecar(Sidecar::Unfilled, b"\n")
+        self.write_sidecar(Sidecar::Unfilled, &serde_json::to_vec(backup).expect("plain values can be encoded as JSON"))
     }
 
-    /// False also if its map is too large to be read.
-    pub fn has_gap_before(&self, end: Bytes) -> bool {
-        qemu_img::has_gap_before(&self.path, end).unwrap_or(false)
+    pub fn needed_backup(&self) -> Result<Option<DiskLocation>, StorageError> {
+        Ok(self.read_sidecar(Sidecar::Unfilled)?.and_then(|json| serde_json::from_slice(&json).ok()))
+    }
+
+    pub fn has_gap_before(&self, end: Bytes) -> Result<bool, StorageError> {
+        qemu_img::has_gap_before(&self.path, end)
     }
 
     pub fn is_unfilled(&self) -> Result<bool, StorageError> {
@@ -481,7 +499,7 @@ impl Disk {
         &self,
         work: impl FnOnce(&dyn Notes) -> Result<T, StorageError>,
     ) -> Result<Option<T>, StorageError> {
-        if !self.location.file.is_sealed_layer() {
+        if !self.location.file.is_sealed_layer() || self.is_in_group() {
             return work(self.pool.notes()).map(Some);
         }
         self.tree().directory()?.map(|dir| work(&dir)).transpose()

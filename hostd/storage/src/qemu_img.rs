@@ -4,13 +4,13 @@
 //! CPU time sufficient, so it gets the same, set by `prlimit` of util-linux, which every Linux has.
 
 use std::ffi::OsStr;
-use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use berth_diskformat::ImageFormat;
 use berth_model::Bytes;
+use berth_model::storage::VolumeGroup;
 use serde_json::Value;
 
 use crate::images::BaseImage;
@@ -43,7 +43,13 @@ fn stack_options<'a>(files: impl Iterator<Item = (&'a Path, ImageFormat)>, image
     let all = files.chain(image.map(|image| (image.path.as_path(), image.format)));
     let options = all.enumerate().map(|(depth, (path, format))| {
         let prefix = "backing.".repeat(depth);
-        format!("{prefix}driver={},{prefix}file.driver=file,{prefix}file.filename={}", format.name(), escape(path))
+        // The page cache knows nothing of other hosts.
+        let driver = if VolumeGroup::has_path(path) {
+            format!("host_device,{prefix}file.cache.direct=on")
+        } else {
+            "file".into()
+        };
+        format!("{prefix}driver={},{prefix}file.driver={driver},{prefix}file.filename={}", format.name(), escape(path))
     });
     options.collect::<Vec<_>>().join(",")
 }
@@ -144,9 +150,7 @@ pub(crate) fn move_bitmaps(from: &Path, to: &Path) -> Result<(), StorageError> {
 fn has_bitmaps(path: &Path) -> Result<bool, StorageError> {
     // The lowest of the header's autoclear features.
     let mut features = [0];
-    File::open(path)
-        .and_then(|file| file.read_exact_at(&mut features, 95))
-        .map_err(StorageError::io("reading", path))?;
+    crate::directory::open_path(path)?.read_exact_at(&mut features, 95).map_err(StorageError::io("reading", path))?;
     Ok(features[0] & 1 != 0)
 }
 
@@ -178,8 +182,17 @@ pub(crate) fn remove_bitmaps(path: &Path, keep: impl Fn(&str) -> bool) -> Result
 
 /// Whether a qcow2 file that a guest may have open leaves a part before `end` to a file below it.
 pub(crate) fn has_gap_before(path: &Path, end: Bytes) -> Result<bool, StorageError> {
-    let (options, length) =
-        (file_options(path, ImageFormat::Qcow2, None) + ",backing=", format!("--max-length={}", end.0));
-    Ok(run("map", ["--force-share", "--output=json", &length, "--image-opts", &options])?
-        .contains("\"present\": false"))
+    /// Its map fits into the limits of one run, however fragmented it is.
+    const STEP_BYTES: usize = 8 << 30;
+    let options = file_options(path, ImageFormat::Qcow2, None) + ",backing=";
+    for start in (0..end.0).step_by(STEP_BYTES) {
+        let (offset, length) =
+            (format!("--start-offset={start}"), format!("--max-length={}", (end.0 - start).min(STEP_BYTES as u64)));
+        if run("map", ["--force-share", "--output=json", &offset, &length, "--image-opts", &options])?
+            .contains("\"present\": false")
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

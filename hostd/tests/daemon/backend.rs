@@ -28,6 +28,7 @@ fn create_dirs(root: &Path) -> Paths {
         vnc: root.join("vnc"),
         frozen_guests_dir: root.join("frozen"),
         ceph_dir: root.join("ceph"),
+        groups_dir: root.join("groups"),
         jobs_dir: root.join("jobs"),
     };
     for dir in [&dirs.images, &dirs.volumes, &dirs.seeds, &dirs.vnc] {

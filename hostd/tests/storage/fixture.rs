@@ -64,6 +64,7 @@ impl Host {
             vnc: run.clone(),
             frozen_guests_dir: run.clone(),
             ceph_dir: config.ceph_dir(),
+            groups_dir: config.run_dir.join("groups"),
             jobs_dir: run,
         };
         let libvirt = LibvirtBackend::new(Options { uri: uri.into(), cluster: crate::libvirt::cluster() });
@@ -143,7 +144,7 @@ impl Host {
     }
 
     pub(crate) fn pools(&self) -> Pools {
-        Pools::new(&self.config.volumes_dir, &self.config.ceph_dir()).unwrap()
+        Pools::new(&self.config.volumes_dir, &self.config.ceph_dir(), &self.config.run_dir.join("groups")).unwrap()
     }
 
     pub(crate) fn add_pool(&self, kind: PoolKind) -> PoolRef {

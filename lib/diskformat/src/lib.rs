@@ -21,7 +21,7 @@ use berth_model::Bytes;
 use berth_model::vm::VmSpec;
 use serde::{Deserialize, Serialize};
 
-pub use crate::source::{sector_size, sector_size_of_start};
+pub use crate::source::{sector_size, sector_size_of_qcow2, sector_size_of_start};
 
 /// The format of an image or disk file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -93,7 +93,7 @@ fn image_header(file: &dyn FileExt, length: u64) -> Result<Header, FormatError> 
 
 /// Reads the header of any disk, with or without a backing file.
 pub fn read_disk_header(file: &File) -> Result<Header, FormatError> {
-    disk_header(file, file.metadata()?.len())
+    disk_header(file, source::length_of(file)?)
 }
 
 fn disk_header(file: &dyn FileExt, length: u64) -> Result<Header, FormatError> {

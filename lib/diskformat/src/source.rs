@@ -123,12 +123,25 @@ pub fn identify(start: &[u8]) -> Result<SourceFormat, FormatError> {
 
 /// The logical sector size that a disk was partitioned for: 512 or 4096. It is a block device, a raw image or an
 /// uncompressed qcow2 image.
-pub fn sector_size(mut file: &File) -> Result<u32, FormatError> {
+pub fn sector_size(file: &File) -> Result<u32, FormatError> {
+    read_sector_size(file, file.metadata()?.is_file())
+}
+
+/// The same for a file or device that is known to be qcow2.
+pub fn sector_size_of_qcow2(file: &File) -> Result<u32, FormatError> {
+    read_sector_size(file, true)
+}
+
+pub(crate) fn length_of(mut file: &File) -> std::io::Result<u64> {
     let metadata = file.metadata()?;
-    let length = if metadata.is_file() { metadata.len() } else { file.seek(SeekFrom::End(0))? };
+    if metadata.is_file() { Ok(metadata.len()) } else { file.seek(SeekFrom::End(0)) }
+}
+
+fn read_sector_size(file: &File, may_be_qcow2: bool) -> Result<u32, FormatError> {
+    let length = length_of(file)?;
     let input = Input { file, length };
     let mut start = read_range(file, length, 0, 8192)?;
-    if metadata.is_file() && start.starts_with(QCOW_MAGIC) {
+    if may_be_qcow2 && start.starts_with(QCOW_MAGIC) {
         start = qcow2::first_cluster(input)?;
     }
     Ok(sector_size_of_start(&start))

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_model::storage::PoolServer;
 use berth_model::{Bytes, Timestamp};
 use berth_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -29,6 +30,14 @@ pub struct PoolSpecView {
     pub thin_pool: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nfs: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nfs_options: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub portals: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ceph_pool: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -104,7 +113,7 @@ impl From<v1::PoolCopySettings> for CopySpecView {
 pub struct PoolStatusView {
     pub shared: bool,
     pub ready_hosts: u32,
-    /// What Ceph says about itself, or why a bucket frees no space.
+    /// What Ceph says about itself, why a bucket frees no space, or what a volume group waits for.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub health: String,
     #[serde(flatten)]
@@ -173,6 +182,22 @@ impl PoolSpecView {
         matches!(self.kind.as_str(), "backup-directory" | "s3")
     }
 
+    /// Whether it names a server, which a controller of release 0.3 would ignore.
+    pub const fn has_server(&self) -> bool {
+        self.nfs.is_some() || self.target.is_some()
+    }
+
+    /// Spells its server as the cluster does, which explains an invalid one.
+    pub fn normalise_server(&mut self) {
+        let text = |value: &Option<String>| value.clone().unwrap_or_default();
+        if let Ok(PoolServer::Nfs { export, options }) = PoolServer::nfs(&text(&self.nfs), &text(&self.nfs_options)) {
+            (self.nfs, self.nfs_options) = (Some(export), Some(options).filter(|options| !options.is_empty()));
+        }
+        if let Ok(PoolServer::Iscsi { portals, target }) = PoolServer::iscsi(&self.portals, &text(&self.target)) {
+            (self.portals, self.target) = (portals, Some(target));
+        }
+    }
+
     /// Whether it has settings that a controller of release 0.2 would ignore.
     pub const fn has_newer_settings(&self) -> bool {
         self.witness.is_some() || self.access.is_some() || self.key.is_some() || self.schedules.is_some()
@@ -198,16 +223,27 @@ impl PoolSpecView {
             key,
             schedules,
             copy,
+            nfs,
+            nfs_options,
+            portals,
+            target,
         } = self.clone();
         let is_for_backups = self.is_for_backups();
         if !POOL_KINDS.contains(&kind.as_str()) {
             return Err(format!("the kind is one of {}, not {kind:?}", POOL_KINDS.join(", ")));
         }
         let preallocate = preallocate.unwrap_or_default();
+        let has_luns = matches!(kind.as_str(), "block" | "shared-lvm");
+        let has_nfs = kind.ends_with("-directory") && (nfs.is_some() || nfs_options.is_some());
+        let has_iscsi = has_luns && (target.is_some() || !portals.is_empty());
         let settings = [
-            ("path", "--path", path.is_some(), kind.ends_with("directory")),
+            ("nfs", "--nfs", nfs.is_some(), has_nfs),
+            ("nfsOptions", "--nfs-options", nfs_options.is_some(), has_nfs && nfs_options.is_some()),
+            ("portals", "--portal", !portals.is_empty(), has_iscsi),
+            ("target", "--target", target.is_some(), has_iscsi),
+            ("path", "--path", path.is_some(), kind.ends_with("directory") && (!has_nfs || path.is_some())),
             ("thinPool", "--thin-pool", thin_pool.is_some(), kind == "lvm-thin"),
-            ("devices", "--device", !devices.is_empty(), kind == "block"),
+            ("devices", "--device", !devices.is_empty(), has_luns),
             ("url", "--url", url.is_some(), kind == "s3"),
             ("secret", "--secret", secret.is_some(), kind == "s3" || kind == "rbd"),
             ("cephPool", "--ceph-pool", ceph_pool.is_some(), kind == "rbd"),
@@ -238,6 +274,10 @@ impl PoolSpecView {
             devices,
             monitors,
             user: ceph_user.unwrap_or_default(),
+            nfs: nfs.unwrap_or_default(),
+            nfs_options: nfs_options.unwrap_or_default(),
+            portals,
+            target: target.unwrap_or_default(),
             region: region.unwrap_or_default(),
             secret: secret.unwrap_or_default(),
             overcommit_percent: overcommit_percent.unwrap_or_default(),
@@ -268,9 +308,13 @@ impl From<v1::StoragePoolSpec> for PoolSpecView {
             monitors,
             user,
             preallocate,
+            nfs,
+            nfs_options,
+            portals,
+            target,
         } = wire;
-        let [location, region, secret, witness, access, key, ceph_user] =
-            [location, region, secret, witness_lun, access, key, user]
+        let [location, region, secret, witness, access, key, ceph_user, nfs, nfs_options, target] =
+            [location, region, secret, witness_lun, access, key, user, nfs, nfs_options, target]
                 .map(|text| Some(text).filter(|text| !text.is_empty()));
         let (path, thin_pool, url, ceph_pool) = match kind.as_str() {
             "lvm-thin" => (None, location, None, None),
@@ -289,6 +333,10 @@ impl From<v1::StoragePoolSpec> for PoolSpecView {
             url,
             region,
             secret,
+            nfs,
+            nfs_options,
+            portals,
+            target,
             overcommit_percent: Some(overcommit_percent),
             preallocate: preallocate.then_some(true),
             witness,

@@ -65,6 +65,11 @@ impl DiskFile {
     pub fn backup_id(&self) -> Option<BackupId> {
         self.series.map(|series| BackupId { series: series.0, backup: self.id })
     }
+
+    /// The tree that it is in, or would begin.
+    pub fn tree_or_id(&self) -> Uid {
+        self.tree().unwrap_or(self.id)
+    }
 }
 
 /// A disk with everything that a host needs to open it.

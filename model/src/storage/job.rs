@@ -67,6 +67,8 @@ pub enum JobAction {
         kept: Vec<Uid>,
         /// The volume in the tree.
         volume: Option<VolumeUid>,
+        /// Whether only the QEMU of a guest may merge the layers that it reads. A lease proves that this has ended.
+        needs_guest: bool,
     },
     /// Copies the data of a backup into disks that their VM already uses (decision 47). It runs wherever that VM is, and
     /// cannot fail.

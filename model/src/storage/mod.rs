@@ -7,12 +7,14 @@
 mod backup;
 mod checksum;
 mod file;
+mod group;
 mod import;
 mod job;
 mod pool;
 mod rbd;
 mod schedule;
 mod search;
+mod server;
 mod snapshot;
 mod task;
 
@@ -22,6 +24,7 @@ pub use backup::{
 };
 pub use checksum::{Algorithm, Checksum, ChecksumError};
 pub use file::{CopyMethod, DiskFile, DiskLocation, InTree, Provenance, VmStorage, VolumeRole, VolumeStorage};
+pub use group::{GroupChange, GroupWork, Turn, VolumeGroup};
 pub use import::{ImageImport, ImageSource, ImportedImage, SecretRef};
 pub use job::{CopiedDisk, CopyOptions, DiskCopy, Job, JobAction, JobResult, SnapshotConsistency};
 pub use pool::{
@@ -31,6 +34,7 @@ pub use pool::{
 pub use rbd::RbdPool;
 pub use schedule::{BackupSchedule, Retention};
 pub use search::{DiskListing, DiskOwner, DiskSearch, FoundDisk};
+pub use server::PoolServer;
 pub use snapshot::{Snapshot, SnapshotDisk, SnapshotVm};
 pub use task::{
     BackupCheck, CopyMode, CopyTask, MergeTask, Peer, PoolImageWork, PoolProbe, Progress, ShareProof, Task, TaskStatus,

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
-use super::{PoolAccess, PoolBackups, RbdPool, SecretRef};
+use super::{PoolAccess, PoolBackups, PoolServer, RbdPool, SecretRef, VolumeGroup};
 use crate::failover::WitnessPlace;
 use crate::host::StoragePool;
 use crate::image::Sha256Digest;
@@ -40,6 +40,11 @@ pub enum PoolKind {
     },
     /// RBD images in Ceph.
     Rbd(RbdPool),
+    /// A volume group of LVM on LUNs that several hosts can reach.
+    SharedLvm {
+        /// Names in `/dev/disk/by-id`.
+        devices: Vec<String>,
+    },
 }
 
 impl PoolKind {
@@ -53,6 +58,7 @@ impl PoolKind {
             Self::BackupDirectory { .. } => "backup-directory",
             Self::S3 { .. } => "s3",
             Self::Rbd(_) => "rbd",
+            Self::SharedLvm { .. } => "shared-lvm",
         }
     }
 
@@ -62,6 +68,7 @@ impl PoolKind {
             Self::Local | Self::Directory { .. } | Self::LvmThin { .. } => false,
             Self::SharedDirectory { .. }
             | Self::Block { .. }
+            | Self::SharedLvm { .. }
             | Self::BackupDirectory { .. }
             | Self::S3 { .. }
             | Self::Rbd(_) => true,
@@ -73,9 +80,18 @@ impl PoolKind {
         matches!(self, Self::Local | Self::Directory { .. } | Self::SharedDirectory { .. })
     }
 
+    pub const fn is_group(&self) -> bool {
+        matches!(self, Self::SharedLvm { .. })
+    }
+
+    /// Only jobs create disks in a pool that has some.
+    pub fn luns(&self) -> &[String] {
+        if let Self::Block { devices } | Self::SharedLvm { devices } = self { devices } else { &[] }
+    }
+
     /// Whether all its hosts see the firmware state and the other sidecars of its disks.
     pub const fn shares_sidecars(&self) -> bool {
-        matches!(self, Self::SharedDirectory { .. } | Self::Rbd(_))
+        matches!(self, Self::SharedLvm { .. } | Self::SharedDirectory { .. } | Self::Rbd(_))
     }
 
     /// Whether it has a copy of the images that its disks need (decision 30). A local pool has those of its host, a LUN is
@@ -93,6 +109,7 @@ impl PoolKind {
             | Self::SharedDirectory { .. }
             | Self::LvmThin { .. }
             | Self::Block { .. }
+            | Self::SharedLvm { .. }
             | Self::BackupDirectory { .. } => None,
         }
     }
@@ -110,6 +127,8 @@ pub struct PoolSpec {
     pub overcommit_percent: u32,
     /// Whether disks get all their space at their first use. Only for pools of qcow2 files.
     pub preallocates: bool,
+    /// None if operators connect the hosts to it.
+    pub server: Option<PoolServer>,
 }
 
 impl PoolSpec {
@@ -138,6 +157,8 @@ pub struct Pool {
     pub backups: PoolBackups,
     /// The images that its disks need. One is missing here until the first attempt to store it has ended.
     pub images: BTreeMap<Sha256Digest, ImageInPool>,
+    /// The default, unless it is of shared LVM.
+    pub group: VolumeGroup,
 }
 
 /// What the leader last found out about the copy of an image in a pool.
@@ -165,11 +186,13 @@ impl Pool {
                     kind: PoolKind::Local,
                     overcommit_percent: PoolSpec::DEFAULT_OVERCOMMIT_PERCENT,
                     preallocates: false,
+                    server: None,
                 },
                 is_initialised: true,
                 witness_lun: None,
                 backups: PoolBackups::default(),
                 images: BTreeMap::new(),
+                group: VolumeGroup::default(),
             }
         });
         &LOCAL
@@ -186,6 +209,9 @@ impl Pool {
                 Some(WitnessPlace::Directory { path: path.clone(), pool: self.meta.uid })
             }
             PoolKind::Block { .. } => self.witness_lun.clone().map(|device| WitnessPlace::Lun { device }),
+            PoolKind::SharedLvm { .. } => Some(WitnessPlace::Lun {
+                device: format!("dm-name-{}-{}", VolumeGroup::name(self.meta.uid), VolumeGroup::WITNESS),
+            }),
             PoolKind::Rbd(_) => Some(WitnessPlace::Ceph { pool: self.meta.uid }),
             PoolKind::Local
             | PoolKind::Directory { .. }
@@ -275,6 +301,8 @@ pub enum LockRelease {
 impl PoolOnHost {
     /// Part of the reason if accesses to the pool hang, and do not fail.
     pub const NO_ANSWER: &str = "does not answer";
+    /// Part of the reason while the pool is likely to get ready by itself.
+    pub const PREPARING: &str = "it is being prepared";
 }
 
 /// A pool as one host sees it.

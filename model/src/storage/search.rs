@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{PoolRef, Provenance};
+use super::{DiskLocation, PoolRef, Provenance};
 use crate::{Incarnation, Name, Revision, Uid, VolumeUid};
 
 /// For which volume a job writes a disk, and when. Hosts store it as JSON beside the disk.
@@ -52,4 +52,6 @@ pub struct FoundDisk {
     pub owner: Option<DiskOwner>,
     /// The tree of layers that it is in.
     pub tree: Option<Uid>,
+    /// From which it is still to be filled.
+    pub needed_backup: Option<DiskLocation>,
 }

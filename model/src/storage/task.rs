@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use ipnet::IpNet;
 
 use super::{
-    BackupAccess, BackupOptions, Checksum, CopyOptions, DiskLocation, DiskOwner, ImageSource, JobResult, PoolCopyTask,
-    PoolRef,
+    BackupAccess, BackupOptions, Checksum, CopyOptions, DiskLocation, DiskOwner, GroupWork, ImageSource, JobResult,
+    PoolCopyTask, PoolRef, PoolServer,
 };
 use crate::image::Sha256Digest;
 use crate::session::UserData;
-use crate::{Bytes, Millis, Name, Revision, Uid, VmUid, VolumeUid};
+use crate::{BootId, Bytes, Millis, Name, Revision, Uid, VmUid, VolumeUid};
 
 /// Work for a host. It is sent again and again until it has a result, also to a daemon that has restarted and by a new
 /// leader, and has the same effect as if it ran once.
@@ -65,6 +65,12 @@ pub enum Work {
         disks: Vec<(DiskLocation, DiskLocation)>,
     },
     CopyPool(PoolCopyTask),
+    Group {
+        pool: PoolRef,
+        /// Any other boot has forgotten which tasks it must refuse.
+        boot: BootId,
+        work: GroupWork,
+    },
     /// Like an export, but of a file or directory in these disks of a backup, or of its listing.
     ReadFiles {
         disks: Vec<DiskLocation>,
@@ -95,6 +101,7 @@ pub struct MergeTask {
     pub kept: Vec<Uid>,
     /// As in [`CopyTask`].
     pub revision: Revision,
+    pub needs_guest: bool,
 }
 
 /// Tasks may arrive late and on different hosts. Their revisions tell which of two knows the newer state.
@@ -224,12 +231,14 @@ pub struct PoolProbe {
     /// Data of the secret of a pool in S3 or Ceph.
     pub secret: Option<UserData>,
     pub access: BackupAccess,
+    /// The host first connects to it, if it has not yet.
+    pub server: Option<PoolServer>,
 }
 
 impl PoolProbe {
     /// A check that writes nothing and needs no secret.
     pub fn of(pool: PoolRef) -> Self {
-        Self { pool, may_initialise: false, proof: None, secret: None, access: BackupAccess::default() }
+        Self { pool, may_initialise: false, proof: None, server: None, secret: None, access: BackupAccess::default() }
     }
 }
 

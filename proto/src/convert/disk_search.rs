@@ -45,7 +45,7 @@ impl TryFrom<v1::HostDiskSearch> for DiskSearch {
 
 impl From<&FoundDisk> for v1::HostFoundDisk {
     fn from(disk: &FoundDisk) -> Self {
-        let FoundDisk { volume, pool, id, device, is_standalone, provenance, owner, tree } = disk;
+        let FoundDisk { volume, pool, id, device, is_standalone, provenance, owner, tree, needed_backup } = disk;
         let copied = provenance.clone().map(|provenance| CopiedDisk { provenance, stored: Bytes(0) });
         Self {
             volume: volume.to_string(),
@@ -56,6 +56,7 @@ impl From<&FoundDisk> for v1::HostFoundDisk {
             copied: copied.as_ref().map(Into::into),
             owner: owner.as_ref().map(Into::into),
             tree: to_text(*tree),
+            needed_backup: needed_backup.as_ref().map(Into::into),
         }
     }
 }
@@ -64,7 +65,7 @@ impl TryFrom<v1::HostFoundDisk> for FoundDisk {
     type Error = ConvertError;
 
     fn try_from(wire: v1::HostFoundDisk) -> Result<Self, ConvertError> {
-        let v1::HostFoundDisk { volume, pool, id, device, is_standalone, copied, owner, tree } = wire;
+        let v1::HostFoundDisk { volume, pool, id, device, is_standalone, copied, owner, tree, needed_backup } = wire;
         let copied: Option<CopiedDisk> = convert_optional(copied, "copied")?;
         Ok(Self {
             volume: parse_field(&volume, "volume")?,
@@ -75,6 +76,7 @@ impl TryFrom<v1::HostFoundDisk> for FoundDisk {
             provenance: copied.map(|copied| copied.provenance),
             owner: convert_optional(owner, "owner")?,
             tree: parse_optional(tree, "tree")?,
+            needed_backup: convert_optional(needed_backup, "needed_backup")?,
         })
     }
 }

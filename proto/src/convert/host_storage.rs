@@ -9,7 +9,7 @@ use berth_model::session::UserData;
 use berth_model::storage::{
     BackupAccess, BackupCheck, BackupOptions, CopiedDisk, CopyMethod, CopyMode, CopyOptions, CopyTask, ImageSource,
     ImportedImage, JobResult, LockRelease, MergeTask, Peer, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef,
-    Progress, Provenance, RbdPool, SecretRef, ShareProof, SnapshotConsistency, Task, TaskStatus, Work,
+    PoolServer, Progress, Provenance, RbdPool, SecretRef, ShareProof, SnapshotConsistency, Task, TaskStatus, Work,
 };
 use berth_model::{Bytes, Millis, Revision};
 
@@ -18,7 +18,7 @@ use crate::v1;
 use crate::v1::host_copied::Consistency;
 use crate::v1::host_copy::Mode;
 use crate::v1::host_import::Source;
-use crate::v1::host_pool_probe::Proof;
+use crate::v1::host_pool_probe::{Proof, Server};
 use crate::v1::host_pool_ref::Kind;
 use crate::v1::host_pool_state::State;
 use crate::v1::host_task::Work as WireWork;
@@ -55,6 +55,7 @@ impl From<&PoolRef> for v1::HostPoolRef {
             PoolKind::LvmThin { volume_group, thin_pool } => {
                 Kind::LvmThin(v1::HostThinPool { volume_group, thin_pool })
             }
+            PoolKind::SharedLvm { devices } => Kind::SharedLvm(v1::HostNames { items: devices }),
             PoolKind::Block { devices } => Kind::Block(v1::HostNames { items: devices }),
             PoolKind::BackupDirectory { path } => Kind::BackupDirectory(path),
             PoolKind::Rbd(RbdPool { monitors, pool, user, secret }) => Kind::Rbd(v1::HostRbdPool {
@@ -87,6 +88,7 @@ impl TryFrom<v1::HostPoolRef> for PoolRef {
             Kind::LvmThin(v1::HostThinPool { volume_group, thin_pool }) => {
                 PoolKind::LvmThin { volume_group, thin_pool }
             }
+            Kind::SharedLvm(names) => PoolKind::SharedLvm { devices: names.items },
             Kind::Block(names) => PoolKind::Block { devices: names.items },
             Kind::BackupDirectory(path) => PoolKind::BackupDirectory { path },
             Kind::Rbd(v1::HostRbdPool { monitors, pool, user, secret_project, secret_name }) => {
@@ -255,16 +257,18 @@ impl From<&Task> for v1::HostTask {
                 copies: each_to_wire(copies),
             }),
             Work::Delete(disk) => WireWork::Delete(disk.into()),
-            Work::Merge(MergeTask { vm, removed, kept, revision }) => WireWork::Merge(v1::HostMerge {
+            Work::Merge(MergeTask { vm, removed, kept, revision, needs_guest }) => WireWork::Merge(v1::HostMerge {
                 vm: to_text(*vm),
                 removed: each_to_wire(removed),
                 kept: to_names(kept).items,
+                needs_guest: *needs_guest,
                 revision: revision.0,
             }),
             Work::Stream { vm, disks } => {
                 let (disks, backups) = disks.iter().map(|(disk, backup)| (disk.into(), backup.into())).unzip();
                 WireWork::Stream(v1::HostStream { vm: vm.to_string(), disks, backups })
             }
+            Work::Group { pool, boot, work } => WireWork::Group(super::host_group::to_wire(pool, boot, work)),
             Work::CopyPool(copy) => WireWork::CopyPool(copy.into()),
             Work::ReadFiles { disks, path, is_listing } => WireWork::ReadFiles(v1::HostReadFiles {
                 disks: each_to_wire(disks),
@@ -316,10 +320,11 @@ impl TryFrom<v1::HostTask> for Task {
                 copies: convert_each(copies, "copy.copies")?,
             },
             WireWork::Delete(disk) => Work::Delete(convert_required(Some(disk), "delete")?),
-            WireWork::Merge(v1::HostMerge { vm, removed, kept, revision }) => Work::Merge(MergeTask {
+            WireWork::Merge(v1::HostMerge { vm, removed, kept, revision, needs_guest }) => Work::Merge(MergeTask {
                 vm: parse_optional(vm, "merge.vm")?,
                 removed: convert_each(removed, "merge.removed")?,
                 kept: parse_each(&kept, "merge.kept")?,
+                needs_guest,
                 revision: Revision(revision),
             }),
             WireWork::Stream(v1::HostStream { vm, disks, backups }) => {
@@ -330,6 +335,7 @@ impl TryFrom<v1::HostTask> for Task {
                 let backups: Vec<_> = convert_each(backups, "stream.backups")?;
                 Work::Stream { vm: parse_field(&vm, "stream.vm")?, disks: disks.into_iter().zip(backups).collect() }
             }
+            WireWork::Group(task) => super::host_group::from_wire(task)?,
             WireWork::CopyPool(copy) => Work::CopyPool(copy.try_into()?),
             WireWork::ReadFiles(v1::HostReadFiles { disks, path, is_listing }) => {
                 Work::ReadFiles { disks: convert_each(disks, "read_files.disks")?, path, is_listing }
@@ -459,7 +465,11 @@ impl TryFrom<v1::HostTaskStatus> for TaskStatus {
 
 impl From<&PoolProbe> for v1::HostPoolProbe {
     fn from(probe: &PoolProbe) -> Self {
-        let PoolProbe { pool, may_initialise, proof, secret, access } = probe;
+        let PoolProbe { pool, may_initialise, proof, secret, access, server } = probe;
+        let server = server.clone().map(|server| match server {
+            PoolServer::Nfs { export, options } => Server::Nfs(v1::HostNfsServer { export, options }),
+            PoolServer::Iscsi { portals, target } => Server::Iscsi(v1::HostIscsiServer { portals, target }),
+        });
         let proof = proof.map(|proof| match proof {
             ShareProof::Write(value) => Proof::Write(value.to_string()),
             ShareProof::Expect(value) => Proof::Expect(value.to_string()),
@@ -471,6 +481,7 @@ impl From<&PoolProbe> for v1::HostPoolProbe {
             pool: Some(pool.into()),
             may_initialise: *may_initialise && is_plain,
             may_initialise_with_access: *may_initialise && !is_plain,
+            server,
             access: Some(access.into()),
             secret,
             proof,
@@ -482,7 +493,12 @@ impl TryFrom<v1::HostPoolProbe> for PoolProbe {
     type Error = ConvertError;
 
     fn try_from(wire: v1::HostPoolProbe) -> Result<Self, ConvertError> {
-        let v1::HostPoolProbe { pool, may_initialise, secret, proof, access, may_initialise_with_access } = wire;
+        let v1::HostPoolProbe { pool, may_initialise, secret, proof, access, may_initialise_with_access, server } =
+            wire;
+        let server = server.map(|server| match server {
+            Server::Nfs(v1::HostNfsServer { export, options }) => PoolServer::Nfs { export, options },
+            Server::Iscsi(v1::HostIscsiServer { portals, target }) => PoolServer::Iscsi { portals, target },
+        });
         let proof = match proof {
             None => None,
             Some(Proof::Write(value)) => Some(ShareProof::Write(parse_field(&value, "write")?)),
@@ -491,6 +507,7 @@ impl TryFrom<v1::HostPoolProbe> for PoolProbe {
         Ok(Self {
             pool: convert_required(pool, "pool")?,
             may_initialise: may_initialise || may_initialise_with_access,
+            server,
             access: access.unwrap_or_default().try_into()?,
             proof,
             secret: secret.map(UserData),

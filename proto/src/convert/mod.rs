@@ -23,6 +23,7 @@ mod guest_cluster;
 mod handshake;
 mod hardware;
 mod host;
+mod host_group;
 mod host_storage;
 mod host_use;
 mod image;

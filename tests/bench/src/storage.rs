@@ -7,6 +7,7 @@ mod boot;
 mod ceph;
 mod import;
 mod layers;
+mod restore;
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -41,6 +42,9 @@ pub(crate) struct Args {
     /// Measure only snapshots and their layers
     #[arg(long, conflicts_with = "rbd")]
     layers: bool,
+    /// Measure only the boot from a backup
+    #[arg(long, conflicts_with_all = ["rbd", "layers"])]
+    restore: bool,
     /// Program that measures I/O in the guest
     #[arg(long)]
     guest: PathBuf,
@@ -68,15 +72,21 @@ async fn measure(args: &Args, report: &mut Report) -> Result<()> {
         ceph::measure(&cluster, &args.guest, rounds, report).await?;
         return cluster.down().await;
     }
-    layers::measure(&cluster, if args.quick { 64 } else { 1024 }, rounds, report)?;
+    if !args.restore {
+        layers::measure(&cluster, if args.quick { 64 } else { 1024 }, rounds, report)?;
+    }
     if args.layers {
         return cluster.down().await;
     }
     let raw = cluster.folder().join("image.raw");
     create_image(&args.image.path, &raw, data_bytes)?;
     report.progress("the cluster and the image are ready");
-    let image = import::measure(&cluster, &raw, rounds, report).await?;
-    boot::measure(&cluster, &image, &raw, rounds, report).await?;
+    if !args.restore {
+        let image = import::measure(&cluster, &raw, rounds, report).await?;
+        boot::measure(&cluster, &image, &raw, rounds, report).await?;
+    }
+    cluster.berth(&format!("image create full --file {}", raw.display()))?;
+    restore::measure(&cluster, "full", rounds, report).await?;
     cluster.down().await
 }
 

@@ -81,7 +81,7 @@ pub fn run_on_server_in_lan(image: &str, script: &str, files: &[PathBuf]) {
 }
 
 /// Like [`run_on_server`] for two servers at once. A cable connects them at their NICs `52:54:00:00:01:01` and `…:02`.
-/// Each has a watchdog of the kind `i6300esb`.
+/// Each has a watchdog of the kind `i6300esb`, and the directory with the 9p tag `shared` that both can write to.
 ///
 /// # Panics
 /// When a server does not boot, or its script fails.
@@ -93,18 +93,30 @@ pub fn run_on_two_servers(image: &str, scripts: [&str; 2], files: &[PathBuf]) {
                 |side: &str, number: u8| format!("{side}.type=unix,{side}.path={}/{number}", cable.path().display());
             let link = format!("dgram,id=link,{},{}", end("local", own), end("remote", other));
             let nic = format!("virtio-net-pci,netdev=link,mac=52:54:00:00:01:0{own}");
+            let shared = format!("local,path={},mount_tag=shared,security_model=none", cable.path().display());
             let image = GuestImage { name: format!("{}/{own}", image.name), ..image.clone() };
             scope.spawn(move || {
                 boot_and_run(&image, script, files, |qemu| {
-                    qemu.args(["-netdev", &link, "-device", &nic, "-device", "i6300esb"])
+                    qemu.args([
+                        "-netdev",
+                        &link,
+                        "-device",
+                        &nic,
+                        "-device",
+                        "i6300esb",
+                        "-virtfs",
+                        &shared,
+                        "-smbios",
+                        NO_WAIT_FOR_DHCP,
+                    ])
                 });
             });
         }
     });
 }
 
-/// Like [`run_on_two_servers`] for three, with the switch in the first. Each has more memory, two empty SCSI disks, and the
-/// directory with the 9p tag `shared` that all can write to. Their clocks run at a fifth of the real speed.
+/// Like [`run_on_two_servers`] for three, with the switch in the first. Each has more memory and two empty SCSI disks.
+/// Their clocks run at a fifth of the real speed.
 ///
 /// # Panics
 /// When a server does not boot, or its script fails.

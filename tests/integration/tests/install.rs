@@ -190,8 +190,8 @@ fn run_on_pair(first: &str, second: &str, files: &[PathBuf]) {
     run_on_two_servers("server-13", [&scripts[0], &scripts[1]], files);
 }
 
-/// The start of the script of one of three servers, whose names begin with this prefix.
-fn start_of_three(prefix: &str, number: u8) -> String {
+/// The start of the script of one of several servers, whose names begin with this prefix.
+fn start_with_commands(prefix: &str, number: u8) -> String {
     format!("{PREPARATION}number={number} name={prefix}{number}\n{}", include_str!("server/trio.sh"))
 }
 
@@ -210,12 +210,12 @@ fn tutorial_commands() -> String {
 #[test]
 fn tutorial_leads_to_protected_vm_and_backup() {
     let first = [
-        &start_of_three("s", 1),
+        &start_with_commands("s", 1),
         include_str!("server/tutorial.sh"),
         &tutorial_commands(),
         "check_what_the_tutorial_promises\n",
     ];
-    let other = |number| start_of_three("s", number) + "execute_commands\n";
+    let other = |number| start_with_commands("s", number) + "execute_commands\n";
     run_on_three_servers("server-13", [&first.concat(), &other(2), &other(3)], &packages());
 }
 
@@ -283,8 +283,28 @@ fn two_servers_outlast_outages_of_nfs() {
 }
 
 #[test]
+fn two_servers_share_a_lun() {
+    let start = |number: u8| start_with_commands("h", number) + include_str!("server/san-host.sh");
+    let first = [
+        &start(1),
+        &first_cluster()[..4].concat(),
+        &allow_block_devices(),
+        include_str!("server/san-checks.sh"),
+        include_str!("server/san.sh"),
+    ];
+    let second = [&start(2), "apt install ./berth-hostd_*.deb\n", &allow_block_devices(), "execute_commands\nhang\n"];
+    run_on_two_servers("server-13", [&first.concat(), &second.concat()], &packages());
+}
+
+#[test]
+fn backups_are_read_under_systemd() {
+    let script = [PREPARATION, &first_cluster()[..4].concat(), include_str!("server/readers.sh")].concat();
+    run_on_server("server-13", &script, &packages());
+}
+
+#[test]
 fn vm_on_ceph_survives_its_server() {
-    let start = |number: u8| start_of_three("h", number) + include_str!("server/ceph-host.sh");
+    let start = |number: u8| start_with_commands("h", number) + include_str!("server/ceph-host.sh");
     let function = |name, section| format!("{name}() {{\n{}\n}}\n", documented_commands("ceph.md", section).join("\n"));
     let first = [
         start(1),

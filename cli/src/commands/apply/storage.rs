@@ -50,6 +50,8 @@ pub(super) async fn apply_pool(
     spec.monitors = RbdPool::parse_monitors(&spec.monitors).unwrap_or(spec.monitors);
     spec.ceph_user = spec.ceph_user.map(|user| user.trim_start_matches("client.").to_owned());
     machine_details::require_if(session, spec.copy.is_some(), "copy").await?;
+    spec.normalise_server();
+    machine_details::require_if(session, spec.has_server(), "nfs or portals").await?;
     if spec.has_newer_settings() {
         migration::require_support(session).await?;
     }

@@ -91,8 +91,8 @@ pub use network_object::{
 };
 pub use orphan::{OrphanTarget, resolve_orphan_target};
 pub use pool::{
-    CreatePool, CreateStorageClass, PoolChanges, create_pool, create_storage_class, set_monitors, set_witness_lun,
-    update_pool,
+    CreatePool, CreateStorageClass, PoolChanges, ServerRequest, create_pool, create_storage_class, set_monitors,
+    set_witness_lun, update_pool,
 };
 pub use project::{CreateProject, UpdateProject, create_project, delete_project, find_project, update_project};
 pub use protection::default_protection_warning;

@@ -1,6 +1,6 @@
 //! Admission of pools and storage classes.
 
-use berth_model::storage::{PoolKind, PoolSpec, RbdPool, SecretRef, StorageClassSpec};
+use berth_model::storage::{PoolKind, PoolServer, PoolSpec, RbdPool, SecretRef, StorageClassSpec};
 use berth_model::volume::{IoLimits, VolumeSpec};
 use berth_model::{Bytes, Name, Uid};
 use berth_state::failover::FailoverCommand;
@@ -28,6 +28,16 @@ pub struct CreatePool {
     /// 0 means the default.
     pub overcommit_percent: u32,
     pub preallocates: bool,
+    pub server: ServerRequest,
+}
+
+/// All empty if operators connect the hosts themselves.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ServerRequest {
+    pub nfs: String,
+    pub nfs_options: String,
+    pub portals: Vec<String>,
+    pub target: String,
 }
 
 /// Request to change a pool; not validated. What is empty stays as it is.
@@ -61,9 +71,25 @@ fn invalid(field: &str, value: &str, problem: &str) -> Error {
 }
 
 pub fn create_pool(view: &Cluster, request: &CreatePool, random: u128) -> Result<Body, Error> {
-    let CreatePool { name, kind, location, devices, region, secret, monitors, user, overcommit_percent, preallocates } =
-        request;
+    let CreatePool {
+        name,
+        kind,
+        location,
+        devices,
+        region,
+        secret,
+        monitors,
+        user,
+        overcommit_percent,
+        preallocates,
+        server,
+    } = request;
     let pool = NewObject::new(Uid::from_bits(random), Name::default_project(), parse_name("pool name", name)?);
+    let location = &if location.is_empty() && !server.nfs.is_empty() {
+        format!("/mnt/berth/{}", pool.name)
+    } else {
+        location.clone()
+    };
     let kind = match kind.to_ascii_lowercase().as_str() {
         "directory" => PoolKind::Directory { path: parse_path(location)? },
         "shared-directory" => PoolKind::SharedDirectory { path: parse_path(location)? },
@@ -75,8 +101,11 @@ pub fn create_pool(view: &Cluster, request: &CreatePool, random: u128) -> Result
                 .ok_or_else(|| invalid("spec.location", location, "is not a thin pool of the form GROUP/POOL"))?;
             PoolKind::LvmThin { volume_group: group.into(), thin_pool: thin_pool.into() }
         }
-        "block" if devices.is_empty() => return Err(Error::invalid("BE-1012", "spec.devices is missing")),
+        "block" | "shared-lvm" if devices.is_empty() => {
+            return Err(Error::invalid("BE-1012", "spec.devices is missing"));
+        }
         "block" => PoolKind::Block { devices: parse_devices(devices)? },
+        "shared-lvm" => PoolKind::SharedLvm { devices: parse_devices(devices)? },
         "s3" => {
             let url = parse_url("spec.location", location)?.trim_end_matches('/').to_owned();
             if !names_bucket(&url) || url.contains('?') {
@@ -95,14 +124,22 @@ pub fn create_pool(view: &Cluster, request: &CreatePool, random: u128) -> Result
         "rbd" => PoolKind::Rbd(parse_rbd(view, request)?),
         _ => {
             return Err(invalid("spec.kind", kind, "is unknown")
-                .hint("use directory, shared-directory, lvm-thin, block, rbd, backup-directory or s3"));
+                .hint("use directory, shared-directory, lvm-thin, shared-lvm, block, rbd, backup-directory or s3"));
         }
     };
-    let (is_block, is_s3) = (matches!(kind, PoolKind::Block { .. }), matches!(kind, PoolKind::S3 { .. }));
+    let (has_luns, is_s3) = (!kind.luns().is_empty(), matches!(kind, PoolKind::S3 { .. }));
     let is_rbd = matches!(kind, PoolKind::Rbd(_));
     let misplaced = [
-        ("location", is_block && !location.is_empty()),
-        ("devices", !is_block && !devices.is_empty()),
+        (
+            "nfs",
+            !server.nfs.is_empty()
+                && !matches!(kind, PoolKind::SharedDirectory { .. } | PoolKind::BackupDirectory { .. }),
+        ),
+        ("portals", !has_luns && !server.portals.is_empty()),
+        ("target", !has_luns && !server.target.is_empty()),
+        ("overcommit_percent above 100", kind.is_group() && *overcommit_percent > 100),
+        ("location", has_luns && !location.is_empty()),
+        ("devices", !has_luns && !devices.is_empty()),
         ("region", !is_s3 && !region.is_empty()),
         ("secret", kind.secret().is_none() && !secret.is_empty()),
         ("monitors", !is_rbd && !monitors.is_empty()),
@@ -116,12 +153,32 @@ pub fn create_pool(view: &Cluster, request: &CreatePool, random: u128) -> Result
         ));
     }
     let overcommit_percent = match *overcommit_percent {
-        0 if *preallocates => 100,
+        0 if *preallocates || kind.is_group() => 100,
         0 => PoolSpec::DEFAULT_OVERCOMMIT_PERCENT,
         percent => check_overcommit(percent)?,
     };
-    Ok(StorageCommand::CreatePool { pool, spec: PoolSpec { kind, overcommit_percent, preallocates: *preallocates } }
-        .into())
+    let server = parse_server(server, location)?;
+    Ok(StorageCommand::CreatePool {
+        pool,
+        spec: PoolSpec { kind, server, overcommit_percent, preallocates: *preallocates },
+    }
+    .into())
+}
+
+fn parse_server(
+    ServerRequest { nfs, nfs_options, portals, target }: &ServerRequest,
+    location: &str,
+) -> Result<Option<PoolServer>, Error> {
+    let server = if !nfs.is_empty() && !PoolServer::may_mount_at(location) {
+        return Err(invalid("spec.location", location, "is not a directory below /mnt or /srv with a plain name"));
+    } else if !nfs.is_empty() || !nfs_options.is_empty() {
+        PoolServer::nfs(nfs, nfs_options)
+    } else if !portals.is_empty() || !target.is_empty() {
+        PoolServer::iscsi(portals, target)
+    } else {
+        return Ok(None);
+    };
+    server.map(Some).map_err(|problem| Error::invalid("BE-1060", problem))
 }
 
 fn require_secret(view: &Cluster, name: &str) -> Result<SecretRef, Error> {

@@ -10,8 +10,8 @@ use berth_model::access::Right;
 use berth_model::host::StoragePool;
 use berth_model::image::{ImageSpec, Sha256Digest};
 use berth_model::storage::{
-    CopiedDisk, CopyMethod, ImportedImage, Job, JobAction, JobResult, Pool, PoolCapabilities, PoolKind, PoolOnHost,
-    Provenance, SnapshotConsistency,
+    CopiedDisk, CopyMethod, ImportedImage, Job, JobAction, JobResult, Pool, PoolCapabilities, PoolOnHost, Provenance,
+    SnapshotConsistency,
 };
 use berth_model::vm::VmSpec;
 use berth_model::{Actor, Bytes};
@@ -177,7 +177,7 @@ pub(super) fn assumed_copy(job: &Job) -> JobResult {
 
 /// A pool that does not tell its capacity takes every disk.
 fn assumed_pool(pool: &Pool) -> PoolOnHost {
-    let luns = if let PoolKind::Block { devices } = &pool.spec.kind { &devices[..] } else { &[] };
+    let luns = pool.spec.kind.luns();
     let devices = luns.iter().map(|lun| (lun.clone(), VmSpec::MAX_DISK_SIZE)).collect();
     PoolOnHost::Ready { space: StoragePool::default(), capabilities: PoolCapabilities::default(), devices }
 }

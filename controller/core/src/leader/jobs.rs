@@ -3,11 +3,12 @@
 //! A job waits for one thing at a time: a read, a call, a proposal or a timer. Every call follows a linearizable read, so
 //! that a replaced leader does not send the task of a job that has ended. All jobs that are ready share that read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::host::Host;
 use berth_model::storage::{
-    BackupAction, DiskFile, DiskLocation, Job, JobAction, JobResult, SnapshotConsistency, Task, TaskStatus, Work,
+    BackupAction, DiskFile, DiskLocation, GroupChange, Job, JobAction, JobResult, SnapshotConsistency, Task,
+    TaskStatus, Work,
 };
 use berth_model::{HostUid, Millis, Uid};
 use berth_state::Body;
@@ -135,7 +136,10 @@ impl Duty for Jobs {
         let view = step.view;
         let has_host =
             |job: &Job| job.host.is_none_or(|host| view.hosts.get(&host).is_some_and(|host| view.runs_tasks(host)));
-        for job in view.running_jobs().filter(|job| has_host(job)) {
+        let awaiting_volumes: BTreeSet<Uid> =
+            view.pools().flat_map(|pool| &pool.group.changes).filter_map(GroupChange::job).collect();
+        let has_volumes = |job: &Job| job.is_cancelled || !awaiting_volumes.contains(&job.meta.uid);
+        for job in view.running_jobs().filter(|job| has_host(job) && has_volumes(job)) {
             self.runners.entry(job.meta.uid).or_insert_with(|| {
                 self.ready.push(job.meta.uid);
                 Runner::default()

@@ -190,7 +190,8 @@ fn with_secret(view: &Cluster, probe: PoolProbe, step: &Step<'_, Event>) -> Resu
     let unavailable = |error: Error| PoolOnHost::Unavailable { reason: format!("{OF_LEADER}{}", error.message) };
     let secret = secret_of_pool(view, seal, &probe.pool.name).map_err(unavailable)?;
     let access = access_of_pool(view, seal, &probe.pool.name).map_err(unavailable)?;
-    Ok(PoolProbe { secret, access, ..probe })
+    let server = view.pool(&probe.pool.name).and_then(|pool| pool.spec.server.clone());
+    Ok(PoolProbe { secret, access, server, ..probe })
 }
 
 /// Joins the answer of a host with what was known without it. An empty list marks a host that runs no tasks.

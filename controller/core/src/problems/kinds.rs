@@ -132,6 +132,8 @@ kinds! {
         "Mend what the cause names. The next good backup ends this problem.";
     PoolCopyBehind: Warning, "pool", 30, "operations/second-site", "pool {} does not follow its source",
         "Mend what the cause names, or give the copy more bandwidth.";
+    PoolWaiting: Warning, "pool", 5, "operations/shared-lvm", "pool {} cannot create, grow or free disks",
+        "Mend what the cause names. Running VMs, starts and failover do not wait.";
     PoolKeepsVersions: Info, "pool", 0, "operations/vm-backups", "deleting backups frees no space in pool {}",
         "Let its keys list and delete versions, or give the bucket a rule that ends old versions.";
     BackupDamaged: Warning, "backup", 5, "runbooks/BerthBackupDamaged", "backup {} is damaged",

@@ -32,6 +32,9 @@ pub(super) fn find(view: &Cluster, now: Timestamp, found: &mut Vec<Problem>) {
     for backup in view.storage.snapshots.values() {
         found.extend(backup.damage.values().next().map(|damage| Kind::BackupDamaged.of(path(&backup.meta), damage)));
     }
+    found.extend(
+        view.pools().filter_map(|pool| Some(Kind::PoolWaiting.of(&pool.meta.name, view.group_obstacle(pool)?))),
+    );
     of_backup_pools(view, now, found);
     of_ceph(view, found);
     of_schedules(view, now, found);

@@ -22,6 +22,7 @@ const OF_WRITER: &str = "on host ";
 const NO_WRITER: &str =
     "no host that is known to have the directory answers; if they are dead, run 'berth host confirm-dead' for each";
 const UNKNOWN_KIND: &str = "its daemon is of release 0.2, or has not reached libvirt yet";
+const NEEDS_UPGRADE: &str = "its daemon is too old for this pool; upgrade berth-hostd";
 /// Begins the reason of a host that was not asked, because the leader cannot open a secret.
 pub(crate) const OF_LEADER: &str = "on the leader: ";
 
@@ -52,6 +53,11 @@ fn knows_kind(host: &Host, pool: &Pool) -> bool {
     !matches!(pool.spec.kind, PoolKind::Rbd(_)) || has_keeper || host.inventory.machines.can_migrate()
 }
 
+/// It would reject the request, or take an empty mount point for the pool.
+fn needs_upgrade(host: &Host, pool: &Pool) -> bool {
+    (pool.spec.kind.is_group() || pool.spec.server.is_some()) && !host.inventory.has_release_0_4()
+}
+
 /// Whether a host is lost, and its VMs are no longer waited for: it was confirmed dead or fenced, or it had none.
 fn is_given_up(view: &Cluster, host: &Host) -> bool {
     let is_fenced = host.failover.fence.is_some_and(|fence| fence.proof.is_some());
@@ -75,7 +81,7 @@ impl ProbeRound {
     /// Whether a host has itself found that it cannot use a pool. If it finds other content, only an operator knows which is right.
     pub(crate) fn has_found_loss(view: &Cluster, pool: &Pool, host: &Host) -> bool {
         let state = view.pool_on_host(pool, host.uid());
-        let not_asked = [OF_WRITER, OF_LEADER, NO_WRITER, UNKNOWN_KIND, DISKS_WITHHELD];
+        let not_asked = [OF_WRITER, OF_LEADER, NO_WRITER, UNKNOWN_KIND, NEEDS_UPGRADE, DISKS_WITHHELD];
         let is_own = |reason: &str| !not_asked.iter().any(|start| reason.starts_with(start));
         matches!(state, Some(PoolOnHost::Unavailable { reason }) if is_own(reason)) && !has_copy(view, pool, host)
     }
@@ -106,7 +112,7 @@ impl ProbeRound {
         if !is_shared_directory(pool) && (pool.is_initialised || pool.is_only_read() || !pool.spec.kind.is_shared()) {
             return Vec::new();
         }
-        if are_disks_withheld(view, pool) {
+        if are_disks_withheld(view, pool) || pool.spec.kind.is_group() {
             return Vec::new();
         }
         let last = self.last_writers.get(&pool.meta.uid).copied();
@@ -123,7 +129,7 @@ impl ProbeRound {
         } else if hosts.iter().any(is_proven) {
             hosts.retain(|host| !has_copy(view, pool, host));
         }
-        hosts.retain(|host| host.liveness == Liveness::Alive && knows_kind(host, pool));
+        hosts.retain(|host| host.liveness == Liveness::Alive && knows_kind(host, pool) && !needs_upgrade(host, pool));
         hosts.sort_by_key(|host| &host.meta.name);
         // A pool that few hosts of a large cluster have is found in a later round.
         if hosts.len() > MAX_WRITERS {
@@ -161,6 +167,12 @@ impl ProbeRound {
         if !knows_kind(host, pool) {
             return Err(PoolOnHost::Unavailable { reason: UNKNOWN_KIND.into() });
         }
+        if needs_upgrade(host, pool) {
+            return Err(PoolOnHost::Unavailable { reason: NEEDS_UPGRADE.into() });
+        }
+        if pool.spec.kind.is_group() {
+            return Ok(PoolProbe { may_initialise: !pool.is_initialised, ..PoolProbe::of(pool.to_ref()) });
+        }
         let written = self.written.get(&pool.meta.uid).copied();
         if written.is_none() {
             // The state is the only memory of a copy.
@@ -195,7 +207,7 @@ pub(crate) fn limit_pool_state(pool: &Pool, mut state: PoolOnHost) -> PoolOnHost
         PoolOnHost::Ready { space, capabilities, devices } => {
             limit_text(&mut capabilities.file_system);
             limit_text(&mut capabilities.health);
-            let own = if let PoolKind::Block { devices } = &pool.spec.kind { &devices[..] } else { &[] };
+            let own = pool.spec.kind.luns();
             devices.retain(|(device, _)| own.contains(device));
             devices.truncate(own.len());
             // The inventory of the host has the space of the built-in pool.

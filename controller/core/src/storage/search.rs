@@ -85,13 +85,24 @@ struct Candidate<'a> {
 
 impl Candidate<'_> {
     fn to_present_disk(self, volume: &Volume) -> PresentDisk {
-        let FoundDisk { volume: uid, pool, id, device, is_standalone, mut provenance, owner: _, tree } =
+        let FoundDisk { volume: uid, pool, id, device, is_standalone, mut provenance, owner: _, tree, needed_backup } =
             self.disk.clone();
         if let Some(provenance) = &mut provenance {
             limit_text(&mut provenance.reason);
         }
         let expect = Precondition { revision: Some(volume.meta.revision) };
-        PresentDisk { volume: uid, expect, pool, host: self.host, id, device, is_standalone, provenance, tree }
+        PresentDisk {
+            volume: uid,
+            expect,
+            pool,
+            host: self.host,
+            id,
+            device,
+            is_standalone,
+            provenance,
+            tree,
+            needed_backup: needed_backup.map(|backup| backup.file),
+        }
     }
 }
 

@@ -40,10 +40,13 @@ pub(crate) fn job_task<'a>(
         }
         JobAction::Delete { file } if view.is_file_of_evicted_domain(file) => return None,
         JobAction::Delete { file } => return Some((host, Work::Delete(view.locate(file)?))),
-        JobAction::Merge { removed, kept, volume: _ } => {
+        JobAction::Merge { removed, kept, needs_guest, volume: _ } => {
             let removed = removed.iter().filter(|file| !may_be_complete_in_original(view, file));
             let removed = removed.map(|file| view.locate(file)).collect::<Option<_>>()?;
-            return Some((host, Work::Merge(MergeTask { vm, removed, kept: kept.clone(), revision })));
+            return Some((
+                host,
+                Work::Merge(MergeTask { vm, removed, kept: kept.clone(), needs_guest: *needs_guest, revision }),
+            ));
         }
         JobAction::Stream { .. } if job.is_cancelled => return None,
         JobAction::Stream { volumes } => {

@@ -123,6 +123,7 @@ pub(super) fn confirm_dead(
         let (name, liveness) = (host.meta.name.to_string(), host.liveness.to_string());
         return Err(Rejection::HostAlive { name, liveness });
     }
+    super::storage::leave_groups(cluster, changes, uid);
     super::storage::abandon_host(cluster, changes, &host, |_| true);
     migration::abandon_host(cluster, changes, &host, |_| true);
     // Its migrations may have left evictions on it.
@@ -223,6 +224,8 @@ impl Cluster {
             format!("migration {} of VM {} has not ended", active.meta.uid, active.vm_name)
         } else if never_returns {
             String::new()
+        } else if let Some(pool) = self.pools().find(|pool| pool.group.users.contains(&uid)) {
+            format!("it may still write to pool {}; switch it off, and run 'berth host confirm-dead'", pool.meta.name)
         } else if host.awaiting_report_since.is_some() {
             "it has not reported its VMs since a backup was restored".into()
         } else if host.evictions.len() > files {

@@ -113,6 +113,9 @@ pub(super) fn update(
     volume.meta.generation = volume.meta.generation.next();
     let (holder, spec) = (volume.holder, volume.spec.clone());
     cluster.put_volume(changes, volume);
+    if more.0 > 0 {
+        storage::grow_in_group(cluster, changes, uid);
+    }
     let vm = holder.and_then(|holder| cluster.vms.get(&holder)).map(|vm| Vm::clone(vm));
     if let Some(mut vm) = vm
         && let Some(disk) = vm.spec.disks.iter_mut().find(|disk| disk.volume == uid)

@@ -158,7 +158,9 @@ impl Cluster {
             return Some(RecoveryObstacle::NoDirectIo { pool: file.pool });
         }
         let job = self.job_of_volume(VolumeUid(vm.meta.uid));
-        if let Some(job) = job.filter(|job| job.copies.iter().any(|copy| copy.target.device.is_some())) {
+        if let Some(job) = job
+            .filter(|job| self.merges_without_guest(job) || job.copies.iter().any(|copy| copy.target.device.is_some()))
+        {
             return Some(RecoveryObstacle::JobWritesLun { description: job.description.clone() });
         }
         (!host.failover.is_stopped_by_keeper(vm.protected_since)).then_some(RecoveryObstacle::NotGuarded)

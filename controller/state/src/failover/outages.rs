@@ -101,6 +101,9 @@ impl Cluster {
 
     /// Whether the host of a given-up VM has confirmed that no write of its guest can arrive any more.
     pub fn can_release(&self, vm: &Vm) -> bool {
+        if self.job_of_volume(VolumeUid(vm.meta.uid)).is_some_and(|job| self.merges_without_guest(job)) {
+            return false;
+        }
         let has_ended = |observed: &Observed| {
             is_stopped(observed) || observed.has_trouble(Observed::LOCKED_OUT_REASON) && self.can_lock_out(vm)
         };

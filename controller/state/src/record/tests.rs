@@ -6,6 +6,7 @@ mod claims;
 mod drains;
 mod extensions;
 mod failover;
+mod groups;
 mod guest_clusters;
 mod kube;
 mod layers;

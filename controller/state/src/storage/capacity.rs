@@ -2,7 +2,7 @@
 
 use berth_model::host::{Host, Liveness, StoragePool};
 use berth_model::mobility::Migration;
-use berth_model::storage::{Pool, PoolKind, PoolOnHost, PoolSpec};
+use berth_model::storage::{Pool, PoolKind, PoolOnHost, PoolSpec, VolumeGroup};
 use berth_model::vm::Vm;
 use berth_model::volume::Volume;
 use berth_model::{Bytes, HostUid, Name};
@@ -91,11 +91,16 @@ impl Cluster {
             return Ok(());
         }
         let name = || pool.meta.name.clone();
-        if free.0 < capacity.0 / 100 * PoolSpec::MIN_FREE_PERCENT {
+        // Guests need no free space in a volume group.
+        if free.0 < capacity.0 / 100 * PoolSpec::MIN_FREE_PERCENT && !pool.spec.kind.is_group() {
             return Err(VolumeObstacle::PoolFull { pool: name(), free, capacity });
         }
         let bookable = pool.spec.bookable(capacity);
-        let unbooked = bookable.saturating_sub(self.booked_in_pool(pool, host.uid()));
+        let mut unbooked = bookable.saturating_sub(self.booked_in_pool(pool, host.uid()));
+        if pool.spec.kind.is_group() {
+            let for_tables = VolumeGroup::room_for(requested).saturating_sub(requested);
+            unbooked = unbooked.min(free.saturating_sub(for_tables));
+        }
         // What a backup adds is not known in advance, and is usually far less than the size of its disks.
         if requested > unbooked && !pool.spec.kind.is_for_backups() {
             return Err(VolumeObstacle::PoolBooked { pool: name(), requested, unbooked, bookable });

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use berth_model::access::Right;
 use berth_model::image::{Image, Sha256Digest};
 use berth_model::storage::{
-    ImageImport, ImageInPool, JobAction, JobResult, PoolOnHost, PoolSpec, Provenance, SecretRef, StorageClassSpec,
+    DiskFile, ImageImport, ImageInPool, JobAction, JobResult, PoolOnHost, PoolSpec, Provenance, SecretRef,
+    StorageClassSpec,
 };
 use berth_model::vm::VmSpec;
 use berth_model::volume::VolumeSpec;
@@ -110,6 +111,8 @@ pub struct PresentDisk {
     pub provenance: Option<Provenance>,
     /// The tree of layers that it is in.
     pub tree: Option<Uid>,
+    /// From which it is still to be filled.
+    pub needed_backup: Option<DiskFile>,
 }
 
 /// `job` is the UID of the job that a command starts.
@@ -251,6 +254,11 @@ pub enum StorageCommand {
         job: Uid,
         tree: Uid,
     },
+    /// Only the leader sends it.
+    Group {
+        pool: Uid,
+        command: super::GroupCommand,
+    },
 }
 
 impl StorageCommand {
@@ -277,6 +285,7 @@ impl StorageCommand {
             Self::CancelJob { .. } => "CancelJob",
             Self::GiveWay { .. } => "GiveWay",
             Self::MergeLayers { .. } => "MergeLayers",
+            Self::Group { .. } => "ChangeVolumeGroup",
             Self::FinishJob { .. } => "FinishJob",
             Self::NoteDamage { .. } => "NoteDamage",
             Self::AdoptDisks { .. } => "AdoptDisks",
@@ -319,6 +328,7 @@ impl StorageCommand {
             | Self::NotePoolImages { .. }
             | Self::GiveWay { .. }
             | Self::MergeLayers { .. }
+            | Self::Group { .. }
             | Self::FinishJob { .. }
             | Self::NoteDamage { .. }
             | Self::AdoptDisks { .. } => {

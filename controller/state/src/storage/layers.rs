@@ -83,13 +83,15 @@ impl Cluster {
 
     /// The space of the snapshots that go with a disk to this pool of this host; none if none do.
     pub fn carried_snapshots(&self, source: &DiskFile, pool: &Name, host: &Host) -> Option<Bytes> {
-        let tree = source.tree().filter(|_| self.can_hold_layers(pool, host))?;
+        let are_files = !self.is_group(pool) && !self.is_group(&source.pool);
+        let tree = source.tree().filter(|_| are_files && self.can_hold_layers(pool, host))?;
         self.snapshots_in_tree(tree).map(|(_, disk)| disk.stored).reduce(Bytes::saturating_add)
     }
 
     /// A layer would not have the space that a preallocated disk has reserved.
     pub(crate) fn can_hold_layers(&self, pool: &Name, host: &Host) -> bool {
-        self.pool(pool).is_some_and(|pool| pool.spec.kind.has_overlays() && !pool.spec.preallocates)
+        self.pool(pool)
+            .is_some_and(|pool| pool.spec.kind.is_group() || pool.spec.kind.has_overlays() && !pool.spec.preallocates)
             && self.are_users_upgraded(pool, host)
     }
 
@@ -114,6 +116,9 @@ impl Cluster {
             let Some(file) = job.deleted_file() else {
                 return Some(self.claim_of_job(job).reason());
             };
+            if self.pool(&file.pool).is_some_and(|pool| pool.group.may_have_unknown_turn) {
+                return Some("a host may still work for the original of this cluster".into());
+            }
             let migrations = file.host.into_iter().flat_map(|host| self.migrations_under_way_on(host));
             let mut spare = migrations.flat_map(|migration| spare_files(migration));
             if self.is_file_of_evicted_domain(file) || spare.any(|spare| spare.tree() == Some(tree)) {
@@ -134,7 +139,7 @@ impl Cluster {
         if job.deleted_file().is_some() {
             return trees.any(|tree| self.is_tree_in_use(tree) || self.merge_obstacle(tree).is_some());
         }
-        !job.is_merge() && trees.any(|tree| self.jobs_in_tree(tree).any(Job::is_merge))
+        !job.is_merge() && !job.is_cancelled && trees.any(|tree| self.jobs_in_tree(tree).any(Job::is_merge))
     }
 
     /// Whether a job is a merge for whose end a reader of its layers waits.

@@ -3,6 +3,7 @@
 mod backup;
 mod capacity;
 mod command;
+mod group;
 mod images;
 mod last_copies;
 mod layers;
@@ -27,6 +28,7 @@ pub use backup::{BackupCommand, BackupRef, Recreation, SavedBackup, SavedNetwork
 pub use command::{
     BootContent, BootDisk, NewObject, PresentDisk, RestoredParts, SnapshotSource, StorageCommand, VolumeContent,
 };
+pub use group::GroupCommand;
 pub use pool_images::{ImageNeed, PoolImageNeeds};
 
 use crate::cluster::{Cluster, iter_by_name};

@@ -115,7 +115,7 @@ impl World {
             ("san", PoolKind::Block { devices: vec!["lun-1".into(), "lun-2".into()] }),
             ("vault", PoolKind::BackupDirectory { path: "/mnt/vault".into() }),
         ] {
-            let spec = PoolSpec { kind, overcommit_percent: 100, preallocates: false };
+            let spec = PoolSpec { kind, overcommit_percent: 100, preallocates: false, server: None };
             world.apply_ok(StorageCommand::CreatePool { pool: new_object(object_name), spec }.into());
         }
         for number in [1, 2] {
@@ -146,10 +146,7 @@ impl World {
         let state = |kind: &PoolKind| PoolOnHost::Ready {
             space: StoragePool { capacity: POOL_CAPACITY, free },
             capabilities: PoolCapabilities::default(),
-            devices: match kind {
-                PoolKind::Block { devices } => devices.iter().map(|lun| (lun.clone(), POOL_CAPACITY)).collect(),
-                _ => Vec::new(),
-            },
+            devices: kind.luns().iter().map(|lun| (lun.clone(), POOL_CAPACITY)).collect(),
         };
         let pools = self.cluster.pools().map(|pool| (pool.meta.uid, state(&pool.spec.kind))).collect();
         self.apply_ok(StorageCommand::NotePools { host: host_uid(number.into()), pools }.into());

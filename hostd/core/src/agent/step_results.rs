@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use berth_model::VmUid;
 use berth_model::vm::DeviceKey;
+use berth_model::{VmUid, VolumeUid};
 
 use super::{Agent, InFlightStep, LogEvent, Output, StepResult, error_summary};
 use crate::backend::BackendError;
 use crate::clock::Now;
 use crate::device::Device;
 use crate::history::VmProgress;
-use crate::hotplug::RepeatedRequest;
+use crate::hotplug::{RepeatedRequest, grows_while_running};
 use crate::journal::VmJournal;
 use crate::ledger::LedgerEntry;
 use crate::step::Step;
@@ -59,8 +59,10 @@ impl Agent {
                     Step::Prepare(domain) => progress.prepared_domain = Some(domain),
                     Step::Start(domain) => {
                         *progress = VmProgress { last_stale_scan: progress.last_stale_scan, ..VmProgress::default() };
-                        progress.hotplug.applied_settings = index_by_key(domain.devices.iter().cloned());
-                        progress.hotplug.boot_size = Some(domain.disk_size);
+                        let is_final = |volume| !grows_while_running(volume, &domain.locations);
+                        let applied = domain.devices.iter().filter(|device| device.key().volume().is_none_or(is_final));
+                        progress.hotplug.applied_settings = index_by_key(applied.cloned());
+                        progress.hotplug.boot_size = is_final(VolumeUid(vm.0)).then_some(domain.disk_size);
                         let mut journal = self.ledger.journal(vm).after_start(domain.metadata.restart_count, now);
                         if let Some(LedgerEntry::Present(desired_vm)) = self.ledger.entries().get(&vm) {
                             // These requests were meant for an earlier run.
@@ -88,9 +90,11 @@ impl Agent {
                     Step::Grow { .. } => progress.grow_error = None,
                     Step::ChangeCd { .. } => progress.cd_error = None,
                     Step::Tune { .. } => progress.tune_error = None,
-                    Step::Plug { device, .. } => {
+                    Step::Plug { device, locations, .. } => {
                         progress.hotplug.last_error = None;
-                        progress.hotplug.applied_settings.insert(device.key(), *device);
+                        if device.key().volume().is_none_or(|volume| !grows_while_running(volume, &locations)) {
+                            progress.hotplug.applied_settings.insert(device.key(), *device);
+                        }
                     }
                     Step::Adjust { devices, boot_size, .. } => {
                         progress.hotplug.boot_size = boot_size.or(progress.hotplug.boot_size);

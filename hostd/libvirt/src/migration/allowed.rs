@@ -107,7 +107,7 @@ const DISK: Rule = parent(
     &[
         parent(
             "driver",
-            "-name -type -cache -io -discard -detect_zeroes -error_policy -rerror_policy -iothread queues",
+            "-name -type -cache -io -discard -discard_no_unref -detect_zeroes -error_policy -rerror_policy -iothread queues",
             &[ignored("iothreads")],
         ),
         ignored("source"),

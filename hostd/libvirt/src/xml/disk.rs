@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use berth_host::step::DomainSpec;
+use berth_model::storage::VolumeGroup;
 use berth_model::vm::{BootDevice, TableCache, budget};
 use berth_model::volume::{Disk, DiskBus, IoLimits};
 use berth_model::{Bytes, VolumeUid};
@@ -80,29 +81,45 @@ pub struct VolumeFile {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DiskKind {
     Qcow2File,
-    /// A logical volume or a LUN.
+    /// A logical volume of a shared group.
+    Qcow2Device,
+    /// A thin volume or a LUN.
     RawDevice,
     /// An image in Ceph, whose path is `POOL/NAME`.
     Rbd(Box<CephSource>),
 }
 
 impl DiskKind {
+    /// Of a layer, or of a disk that can get layers.
+    pub fn of_qcow2(path: &Path) -> Self {
+        if VolumeGroup::has_path(path) { Self::Qcow2Device } else { Self::Qcow2File }
+    }
+
+    pub(crate) const fn is_qcow2(&self) -> bool {
+        matches!(self, Self::Qcow2File | Self::Qcow2Device)
+    }
+
+    const fn takes_iothreads(&self, capabilities: &Capabilities) -> bool {
+        capabilities.has_working_iothreads_for_ceph || !matches!(self, Self::Rbd(_))
+    }
+
     fn format(&self) -> &'static str {
         match self {
-            Self::Qcow2File => DiskFormat::Qcow2.name(),
+            Self::Qcow2File | Self::Qcow2Device => DiskFormat::Qcow2.name(),
             Self::RawDevice | Self::Rbd(_) => DiskFormat::Raw.name(),
         }
     }
 
+    pub(crate) const fn source_type(&self) -> &'static str {
+        match self {
+            Self::Qcow2File => "file",
+            Self::Qcow2Device | Self::RawDevice => "block",
+            Self::Rbd(_) => "network",
+        }
+    }
+
     fn disk(&self) -> Element {
-        Element::new("disk").attr(
-            "type",
-            match self {
-                Self::Qcow2File => "file",
-                Self::RawDevice => "block",
-                Self::Rbd(_) => "network",
-            },
-        )
+        Element::new("disk").attr("type", self.source_type())
     }
 
     /// The cache for this much of tables, if QEMU's default is too small for them.
@@ -111,13 +128,13 @@ impl DiskKind {
         /// The same setting covers the reference counts.
         const FOR_REFERENCE_COUNTS: Bytes = Bytes::mib(1);
         let size = Element::with_text("max_size", tables.0 + FOR_REFERENCE_COUNTS.0).attr("unit", "bytes");
-        (*self == Self::Qcow2File && tables > DEFAULT_OF_QEMU).then(|| Element::new(TABLE_CACHE).child(size))
+        (self.is_qcow2() && tables > DEFAULT_OF_QEMU).then(|| Element::new(TABLE_CACHE).child(size))
     }
 
     fn source(&self, path: &Path) -> Result<Element, RenderError> {
         match self {
             Self::Qcow2File => source(path),
-            Self::RawDevice => Ok(Element::new("source").attr("dev", require_absolute(path)?)),
+            Self::Qcow2Device | Self::RawDevice => Ok(Element::new("source").attr("dev", require_absolute(path)?)),
             Self::Rbd(ceph) => Ok(ceph.to_element(path)),
         }
     }
@@ -164,13 +181,20 @@ impl VolumeFile {
         self.lower.iter().try_rfold(backing_image(self.base_image.as_ref())?, |below, path| {
             let format =
                 Element::new("format").attr("type", self.kind.format()).children(self.kind.table_cache(tables));
-            Ok(Element::new("backingStore").attr("type", "file").child(format).child(source(path)?).child(below))
+            Ok(Element::new("backingStore")
+                .attr("type", self.kind.source_type())
+                .child(format)
+                .child(self.kind.source(path)?)
+                .child(below))
         })
     }
 
     /// `tables` is the memory for the tables of a qcow2 file.
     fn driver(&self, tables: Bytes, write_through: bool, capabilities: &Capabilities) -> Element {
         let is_in_ceph = matches!(self.kind, DiskKind::Rbd(_));
+        // QEMU does not fill all holes that discards leave, and would reach the end of the volume.
+        let has_fixed_room = self.kind == DiskKind::Qcow2Device;
+        let keeps_clusters = has_fixed_room && capabilities.keeps_discarded_clusters;
         let cache = match (self.io_support.direct_io, write_through) {
             (true, false) => "none",
             (true, true) => "directsync",
@@ -182,7 +206,8 @@ impl VolumeFile {
             .attr("type", self.kind.format())
             .attr("cache", cache)
             .attr_if(!is_in_ceph, "io", self.io_support.io_mode(capabilities))
-            .attr("discard", if self.is_preallocated { "ignore" } else { "unmap" })
+            .attr("discard", if self.is_preallocated || has_fixed_room && !keeps_clusters { "ignore" } else { "unmap" })
+            .attr_if(keeps_clusters, "discard_no_unref", "on")
             // Ceph does not tell QEMU which blocks are empty, so a mirror would fill its target.
             .attr_if(is_in_ceph, "detect_zeroes", "unmap")
             // A guest that is paused until its storage is back loses nothing. One that gets the error stops its file systems.
@@ -255,7 +280,11 @@ pub(crate) fn volume_disk(
     let driver = file.driver(slot.table_cache.for_disk(disk.spec.size), slot.write_through, capabilities);
     let is_virtio = disk.bus == DiskBus::Virtio;
     let driver = driver
-        .attr_if(is_virtio && features.iothread && slot.iothread > 0, "iothread", slot.iothread)
+        .attr_if(
+            is_virtio && features.iothread && slot.iothread > 0 && file.kind.takes_iothreads(capabilities),
+            "iothread",
+            slot.iothread,
+        )
         .attr_if(is_virtio && features.queues, "queues", budget::queues_per_volume(slot.cpus));
     Ok(file
         .kind
@@ -362,7 +391,13 @@ pub(super) fn main_disk(
     }
     let (options, vm) = (&spec.guest.hardware, spec.metadata.vm);
     let is_virtio = options.boot_bus == DiskBus::Virtio;
-    let iothread_count = if is_virtio { iothreads.for_main_disk } else { 0 };
+    let takes_iothreads = files.disk_kind.takes_iothreads(capabilities);
+    if is_virtio && !takes_iothreads {
+        degraded.push(
+            "Disks in Ceph have no IOThread, with which this QEMU may crash; 10.0.7 and 10.1.3 mend that.".into(),
+        );
+    }
+    let iothread_count = if is_virtio && takes_iothreads { iothreads.for_main_disk } else { 0 };
     let alias = Element::new("alias").attr("name", format_args!("{BOOT_ALIAS_PREFIX}{vm}"));
     let driver = files
         .boot_disk()

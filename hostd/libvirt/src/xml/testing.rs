@@ -50,6 +50,10 @@ pub(crate) fn recorded_answers(release: LibvirtRelease, accelerator: Accelerator
         domain_capabilities: read(dir.join(kind).join("domain.xml")),
         host_capabilities: host,
         command_lines: trials,
+        qemu_version: match release {
+            LibvirtRelease::Libvirt9Qemu7 => 7_002_000,
+            LibvirtRelease::Libvirt11Qemu10 => 10_000_007,
+        },
         libvirt_version: match release {
             LibvirtRelease::Libvirt9Qemu7 => 9_000_000,
             LibvirtRelease::Libvirt11Qemu10 => 11_003_000,

@@ -96,6 +96,7 @@ impl Host {
             vnc: path(),
             frozen_guests_dir: path(),
             ceph_dir: "/nonexistent".into(),
+            groups_dir: "/nonexistent".into(),
             jobs_dir: path(),
         };
         let options = berth_libvirt::Options { uri: "test:///default".into(), cluster: cluster_id() };

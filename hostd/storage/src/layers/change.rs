@@ -1,17 +1,18 @@
 //! Adds and merges layers. Each step leaves a list by which every name reads as before.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
 
 use berth_host::layers::{Layer, LayerTree, Merge};
 use berth_model::{Bytes, Revision, Uid};
 
-use super::{LAYERS_PER_VERSION, TreeFiles, space_of};
+use super::{TreeFiles, space_of};
 use crate::directory::{self, Directory};
 use crate::disk::Content;
 use crate::format::{self, ImageFormat};
 use crate::images::BaseImage;
 use crate::monitor::Monitor;
+use crate::overlay::read_header;
+use crate::pool::group;
 use crate::{StorageError, layout, qemu_img};
 
 /// A merge leaves this part of its pool to the guests, which would be paused without it.
@@ -27,7 +28,7 @@ impl TreeFiles {
 
     /// For a disk that no guest has.
     pub fn take_snapshot(&self, job: Revision, disk: Uid, snapshot: Uid, size: Bytes) -> Result<(), StorageError> {
-        let (sealed, _) = self.add_layer(job, (disk, disk), size, qemu_img::move_bitmaps)?;
+        let (sealed, _) = self.add_layer(job, (disk, disk), size, |from, to| self.move_bitmaps(from, to))?;
         self.change(job, |tree| tree.name_snapshot(snapshot, disk, sealed))
     }
 
@@ -43,7 +44,7 @@ impl TreeFiles {
             Ok(tree.merges().collect::<Vec<_>>())
         })?;
         // A crash at the end of a merge leaves them, and QEMU could then not grow that layer for the next attempt.
-        for merge in merges {
+        for merge in merges.into_iter().filter(|_| !self.is_in_group()) {
             if let Err(error) = qemu_img::remove_bitmaps(&self.path_of(merge.lower), |_| false) {
                 tracing::warn!(%error, "cannot remove outdated dirty bitmaps from a layer");
             }
@@ -58,17 +59,23 @@ impl TreeFiles {
         merge: Merge,
         image: Option<&BaseImage>,
         monitor: &Monitor,
+        is_wanted: &dyn Fn() -> bool,
     ) -> Result<(), StorageError> {
         let (upper, lower) = (self.path_of(merge.upper), self.path_of(merge.lower));
         let content = Content::of_chain(&self.paths_of(tree, merge.upper), image)?;
         qemu_img::remove_bitmaps(&lower, |_| false)?;
-        qemu_img::commit(&content.options, space_of(&upper), monitor, &|| self.check_space(None))?;
-        qemu_img::move_bitmaps(&upper, &lower)?;
+        qemu_img::commit(&content.options, space_of(&upper), monitor, &|| {
+            if is_wanted() { self.check_space(None) } else { Err(StorageError::Cancelled) }
+        })?;
+        self.move_bitmaps(&upper, &lower)?;
         sync(&lower)
     }
 
     /// Fails if the pool has too little space for a merge to go on, or for this one to begin.
     pub fn check_space(&self, merge: Option<Merge>) -> Result<(), StorageError> {
+        if self.is_in_group() {
+            return merge.map_or(Ok(()), |merge| self.check_room(merge));
+        }
         let space = Directory::open(&self.pool)?.total_and_free_bytes();
         let (capacity, free) = space.map_err(StorageError::io("reading the free space of", &self.pool))?;
         let size_of = |layer| space_of(&self.path_of(layer));
@@ -78,9 +85,10 @@ impl TreeFiles {
         if free < needed { Err(StorageError::NoSpace { path: self.pool.clone(), free, needed }) } else { Ok(()) }
     }
 
-    /// Writes the path of the layer below into each header but those that a guest has open. Only other programs read it.
+    /// Writes the path of the layer below into each header but those that a guest has open. Only other programs read it,
+    /// which is not worth a write without a lock in a group.
     pub fn correct_headers(&self, is_open: impl Fn(&Path) -> bool) -> Result<(), StorageError> {
-        let tree = self.read()?.unwrap_or_default();
+        let tree = self.read()?.filter(|_| !self.is_in_group()).unwrap_or_default();
         for layer in tree.layers() {
             let [path, lower, ..] = &self.paths_of(&tree, layer)[..] else { continue };
             let header = directory::open_path(path).ok().and_then(|file| format::read_disk_header(&file).ok());
@@ -96,6 +104,16 @@ impl TreeFiles {
         Ok(())
     }
 
+    fn check_room(&self, merge: Merge) -> Result<(), StorageError> {
+        let upper = self.path_of(merge.upper);
+        group::check_room(&self.path_of(merge.lower), read_header(&directory::open_path(&upper)?, &upper)?.virtual_size)
+    }
+
+    /// In a group, a guest on another host may have got the first of them by now. The next backup reads everything there.
+    fn move_bitmaps(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
+        if self.is_in_group() { Ok(()) } else { qemu_img::move_bitmaps(from, to) }
+    }
+
     /// `prepare` gets the lower file and the new one, before the list names that.
     fn add_layer(
         &self,
@@ -105,11 +123,11 @@ impl TreeFiles {
         prepare: impl Fn(&Path, &Path) -> Result<(), StorageError>,
     ) -> Result<(Layer, Layer), StorageError> {
         self.update(|tree, version| {
-            let new = Layer(version * LAYERS_PER_VERSION + RandomState::new().hash_one(version) % LAYERS_PER_VERSION);
+            let new = self.store().next_layer(tree, version, job)?;
             let lower =
                 tree.claim(job).and_then(|()| tree.add_layer(source, disk, new)).map_err(|error| self.error(error))?;
             let (lower_path, path) = (self.path_of(lower), self.path_of(new));
-            directory::create_path(&path)?;
+            self.store().provide(&path, size)?;
             layout::write_layer(&path, &lower_path, size)?;
             prepare(&lower_path, &path)?;
             sync(&path).map(|()| (lower, new))

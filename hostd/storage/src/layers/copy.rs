@@ -12,7 +12,8 @@ use berth_host::layers::{LayerError, LayerTree};
 use berth_model::vm::VmSpec;
 use berth_model::{Bytes, Uid};
 
-use super::{LAYERS_PER_VERSION, TreeFiles, encode_list, layer_name};
+use super::in_directory::{LAYERS_PER_VERSION, layer_name};
+use super::{TreeFiles, encode_list};
 use crate::disk::Content;
 use crate::images::BaseImage;
 use crate::sidecar::Sidecar;
@@ -177,8 +178,8 @@ impl TreeReceiver {
         let tree =
             source.and_then(|source| sent.for_copy(source, files.id, true)).map_err(|error| files.error(error))?;
         // An earlier attempt may have left it.
-        files.destroy()?;
-        files.begin_with(tree.layers().last().map_or(0, |layer| layer.0 / LAYERS_PER_VERSION) + 1, &tree)?;
+        files.store().destroy()?;
+        files.store().begin_with(tree.layers().last().map_or(0, |layer| layer.0 / LAYERS_PER_VERSION) + 1, &tree)?;
         (self.expected, self.tree) = (files.parts(&tree), Some(tree));
         Ok(())
     }

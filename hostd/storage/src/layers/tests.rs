@@ -1,3 +1,5 @@
+use std::fs;
+
 use super::*;
 use crate::layout;
 
@@ -20,14 +22,14 @@ fn tree_in(dir: &Path) -> TreeFiles {
 fn host_that_wakes_late_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let files = tree_in(dir.path());
-    let (version, outdated) = files.read_version().unwrap().unwrap();
+    let (version, outdated) = files.store().read_version().unwrap().unwrap();
     files.close(Revision(2)).unwrap();
-    assert!(!files.write_version(version + 1, &outdated).unwrap());
+    assert!(!files.store().write_version(version + 1, &outdated).unwrap());
     assert!(files.take_snapshot(Revision(1), name("disk"), name("late"), SIZE).is_err());
     files.take_snapshot(Revision(3), name("disk"), name("second"), SIZE).unwrap();
     let current = files.read().unwrap().unwrap();
-    assert!(!files.write_version(version + 1, &outdated).unwrap());
-    files.remove_outdated_files(version + 1, &outdated).unwrap();
+    assert!(!files.store().write_version(version + 1, &outdated).unwrap());
+    files.store().remove_outdated_files(version + 1, &outdated).unwrap();
     assert_eq!(files.read().unwrap().unwrap(), current);
     assert_eq!(current.layers().into_iter().filter(|layer| files.path_of(*layer).exists()).count(), 3);
 }

@@ -32,13 +32,7 @@ pub(super) struct BlockPool {
 
 impl Pool for BlockPool {
     fn state(&self) -> Result<PoolOnHost, StorageError> {
-        let (mut devices, mut first_error) = (Vec::new(), None);
-        for name in &self.devices {
-            match device_path(name).and_then(|path| size_of_unused(&path)) {
-                Ok(size) => devices.push((name.clone(), size)),
-                Err(error) => first_error = first_error.or(Some(error)),
-            }
-        }
+        let (devices, first_error) = find_luns(&self.devices, size_of_unused);
         if let Some(error) = first_error.filter(|_| devices.is_empty()) {
             return Err(error);
         }
@@ -109,7 +103,22 @@ impl Pool for BlockPool {
     }
 }
 
-fn device_path(name: &str) -> Result<PathBuf, StorageError> {
+/// Those that have a size, and why the first other one has none.
+pub(super) fn find_luns(
+    names: &[String],
+    measure: fn(&Path) -> Result<Bytes, StorageError>,
+) -> (Vec<(String, Bytes)>, Option<StorageError>) {
+    let (mut devices, mut first_error) = (Vec::new(), None);
+    for name in names {
+        match device_path(name).and_then(|path| measure(&path)) {
+            Ok(size) => devices.push((name.clone(), size)),
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
+    }
+    (devices, first_error)
+}
+
+pub(super) fn device_path(name: &str) -> Result<PathBuf, StorageError> {
     crate::directory::validate_entry_name(name).map_err(StorageError::io("opening a LUN in", DEVICE_DIR))?;
     Ok(Path::new(DEVICE_DIR).join(name))
 }
@@ -118,12 +127,20 @@ fn device_path(name: &str) -> Result<PathBuf, StorageError> {
 fn size_of_unused(path: &Path) -> Result<Bytes, StorageError> {
     /// Two of these checks would take each other for such a use.
     static EXCLUSIVE_OPEN: Mutex<()> = Mutex::new(());
+    let _guard = EXCLUSIVE_OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+    size_with_flags(path, nix::libc::O_EXCL)
+}
+
+pub(super) fn size_of(path: &Path) -> Result<Bytes, StorageError> {
+    size_with_flags(path, 0)
+}
+
+fn size_with_flags(path: &Path, flags: i32) -> Result<Bytes, StorageError> {
     let unusable = |problem: &str| StorageError::Pool(format!("the LUN {} {problem}", path.display()));
     if !path.metadata().is_ok_and(|found| found.file_type().is_block_device()) {
         return Err(unusable("does not exist; connect this host to it"));
     }
-    let _guard = EXCLUSIVE_OPEN.lock().unwrap_or_else(PoisonError::into_inner);
-    let device = File::options().read(true).custom_flags(nix::libc::O_EXCL).open(path);
+    let device = File::options().read(true).custom_flags(flags).open(path);
     device.and_then(|device| sparse::length_of(&device)).map(Bytes).map_err(|error| match error.kind() {
         io::ErrorKind::ResourceBusy => unusable(&describe_use(path, Path::new("/sys/class/block"))),
         io::ErrorKind::PermissionDenied => unusable("may not be opened; allow block devices in berth-hostd.service"),
@@ -157,7 +174,7 @@ fn find_logical_volume(sysfs: &Path, device: &OsStr) -> Option<String> {
     entries(dir.join("holders")).chain(partitions).find_map(|entry| find_logical_volume(sysfs, &entry.file_name()))
 }
 
-fn erase(path: &Path, monitor: &Monitor) -> Result<(), StorageError> {
+pub(super) fn erase(path: &Path, monitor: &Monitor) -> Result<(), StorageError> {
     let failed = |error| StorageError::io("erasing", path)(error);
     let device = File::options().read(true).write(true).open(path).map_err(failed)?;
     if !sparse::exclude_writers(&device).map_err(failed)? {

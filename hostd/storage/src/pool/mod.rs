@@ -4,25 +4,30 @@
 
 mod block;
 mod directory;
+pub mod group;
 mod image_files;
 mod lvm;
 pub mod nfs;
 pub mod rbd;
+pub mod server;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::fs::File;
 use std::io::Read as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use berth_model::host::StoragePool;
 use berth_model::image::Sha256Digest;
-use berth_model::storage::{DiskFile, DiskLocation, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef};
+use berth_model::storage::{
+    DiskFile, DiskLocation, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef, VolumeGroup,
+};
 use berth_model::{Bytes, Revision, Uid};
 use berth_rbd::Connections;
 
+use self::group::{GroupPool, ListingCache};
 use crate::StorageError;
 use crate::directory::Directory;
 use crate::images::BaseImage;
@@ -51,6 +56,10 @@ pub trait Pool: Debug + Send + Sync {
 
     /// A disk in Ceph has no path that this host could open.
     fn as_ceph(&self) -> Option<&CephPool> {
+        None
+    }
+
+    fn as_group(&self) -> Option<&GroupPool> {
         None
     }
 
@@ -118,15 +127,19 @@ pub struct Pools {
     local: Arc<DiskDirectory>,
     capabilities: Arc<CapabilityCache>,
     ceph: Connections,
+    groups_dir: PathBuf,
+    groups: Mutex<HashMap<Uid, Arc<ListingCache>>>,
 }
 
 impl Pools {
-    /// `volumes_dir` is the built-in pool, and must exist. `ceph_dir` is for keys, and must be in memory.
-    pub fn new(volumes_dir: &Path, ceph_dir: &Path) -> Result<Self, StorageError> {
+    /// `volumes_dir` is the built-in pool, and must exist. The others must be in memory; `ceph_dir` is for keys.
+    pub fn new(volumes_dir: &Path, ceph_dir: &Path, groups_dir: &Path) -> Result<Self, StorageError> {
         Ok(Self {
             local: Arc::new(DiskDirectory::open(volumes_dir)?),
             capabilities: Arc::default(),
             ceph: Connections::new(ceph_dir.into()),
+            groups_dir: groups_dir.into(),
+            groups: Mutex::default(),
         })
     }
 
@@ -141,6 +154,12 @@ impl Pools {
     /// For a disk that a guest has open, of whose pool only the UID is known.
     pub fn ceph(&self, pool: Uid) -> Result<CephPool, StorageError> {
         CephPool::connect(pool, &self.ceph, Arc::clone(&self.local))
+    }
+
+    pub fn group(&self, probe: &PoolProbe) -> GroupPool {
+        let cache =
+            Arc::clone(self.groups.lock().unwrap_or_else(PoisonError::into_inner).entry(probe.pool.uid).or_default());
+        GroupPool::new(probe, self.groups_dir.clone(), cache, Arc::clone(&self.local))
     }
 
     pub fn open(&self, pool: &PoolRef) -> Result<Box<dyn Pool>, StorageError> {
@@ -171,6 +190,7 @@ impl Pools {
             PoolKind::LvmThin { volume_group, thin_pool } => {
                 Box::new(ThinPool::open(volume_group, thin_pool, probe, local)?)
             }
+            PoolKind::SharedLvm { .. } => Box::new(self.group(probe)),
             PoolKind::Block { devices } => Box::new(BlockPool { devices: devices.clone(), local }),
             PoolKind::Rbd(_) => {
                 let pool = self.ceph(probe.pool.uid)?;
@@ -192,7 +212,7 @@ pub fn free_space_for(path: &Path) -> Result<Option<Bytes>, StorageError> {
                 Directory::open(parent)?.free_bytes().map_err(StorageError::io("reading the free space of", parent))?;
             Ok(Some(Bytes(free)))
         }
-        _ if path.starts_with(block::DEVICE_DIR) => Ok(None),
+        _ if path.starts_with(block::DEVICE_DIR) || VolumeGroup::has_path(path) => Ok(None),
         _ => lvm::free_space_for(path).map(Some),
     }
 }

@@ -49,7 +49,11 @@ pub(super) fn squashed_root_error(dir: &Directory) -> StorageError {
 
 /// What the server of a path without symbolic links does with this host's locks. It does not touch the path, which may hang.
 pub fn lock_release(path: &Path) -> LockRelease {
-    lock_release_by(&String::from_utf8_lossy(&std::fs::read("/proc/self/mounts").unwrap_or_default()), path)
+    lock_release_by(&read_mounts(), path)
+}
+
+pub(super) fn read_mounts() -> String {
+    String::from_utf8_lossy(&std::fs::read("/proc/self/mounts").unwrap_or_default()).into()
 }
 
 fn lock_release_by(mounts: &str, path: &Path) -> LockRelease {

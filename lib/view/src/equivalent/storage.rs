@@ -145,6 +145,10 @@ pub(super) fn create_pool(request: &mut v1::CreatePoolRequest) -> Option<Command
         key,
         schedules,
         copy,
+        nfs,
+        nfs_options,
+        portals,
+        target,
     } = request.spec.take()?.into();
     let access = PoolAccess::from_name(&access.unwrap_or_default()).filter(|_| schedules.is_none())?;
     let command = Command::new("pool create")
@@ -153,6 +157,10 @@ pub(super) fn create_pool(request: &mut v1::CreatePoolRequest) -> Option<Command
         .each("path", path)
         .each("thin-pool", thin_pool)
         .each("device", devices)
+        .each("nfs", nfs)
+        .each("nfs-options", nfs_options)
+        .each("portal", portals)
+        .each("target", target)
         .each("ceph-pool", ceph_pool)
         .each("monitor", monitors)
         .each("ceph-user", ceph_user)

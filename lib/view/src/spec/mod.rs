@@ -26,5 +26,5 @@ pub use placement::{
 pub use schedule::{Interval, ScheduleSpec, TimeOfDay};
 
 /// The values of a pool's `kind`.
-pub const POOL_KINDS: [&str; 7] =
-    ["directory", "shared-directory", "lvm-thin", "block", "rbd", "backup-directory", "s3"];
+pub const POOL_KINDS: [&str; 8] =
+    ["directory", "shared-directory", "lvm-thin", "shared-lvm", "block", "rbd", "backup-directory", "s3"];

@@ -4,8 +4,8 @@ use berth_model::host::StoragePool;
 use berth_model::image::{ImageSpec, Sha256Digest};
 use berth_model::session::UserData;
 use berth_model::storage::*;
-use berth_model::storage::{CopyOptions, InTree};
-use berth_model::{Bytes, HostUid, Incarnation, Millis, Revision, Uid, VmUid, VolumeUid};
+use berth_model::storage::{CopyOptions, GroupChange, GroupWork, InTree, PoolServer};
+use berth_model::{BootId, Bytes, HostUid, Incarnation, Millis, Revision, Uid, VmUid, VolumeUid};
 use proptest::prelude::*;
 
 use crate::v1;
@@ -29,6 +29,7 @@ fn locations() -> Vec<DiskLocation> {
             secret: secret.clone(),
         }),
         PoolKind::S3 { url: "https://s3.example/b".into(), region: "north".into(), secret },
+        PoolKind::SharedLvm { devices: vec!["wwn-2".into()] },
     ];
     let file = DiskFile {
         pool: "fast".parse().unwrap(),
@@ -54,6 +55,21 @@ pub(super) fn vm_storage() -> impl Strategy<Value = VmStorage> {
     let uid = || any::<u128>().prop_map(Uid::from_bits);
     let locations = prop::collection::btree_map(uid().prop_map(VolumeUid), prop::sample::select(locations()), 0..3);
     (locations, prop::option::of(uid())).prop_map(|(locations, job)| VmStorage { locations, job })
+}
+
+fn work_in_group() -> impl Iterator<Item = Work> {
+    let ([job, tree, name], size, up_to) = ([1, 2, 3].map(Uid::from_bits), Bytes(4), Revision(5));
+    let turns = [
+        GroupChange::AddLun("wwn-3".into()),
+        GroupChange::Create { job, tree, name, layer: Some(up_to), size },
+        GroupChange::Grow { tree, size },
+        GroupChange::Retire { tree, names: vec![name], before: up_to },
+        GroupChange::Remove(up_to),
+    ]
+    .map(|change| GroupWork::Turn { number: Revision(6), change: Some(change), may_create_group: true });
+    let unmappings = [false, true].map(|are_erased| GroupWork::Unmap { up_to, are_erased });
+    let all = turns.into_iter().chain(unmappings).chain([GroupWork::Erase { up_to }]);
+    all.map(|work| Work::Group { pool: locations().pop().unwrap().pool, boot: BootId("boot".into()), work })
 }
 
 #[test]
@@ -103,7 +119,7 @@ fn tasks_round_trip() {
         Work::Export(disks[6].clone()),
         Work::Verify { disks: vec![disks[6].clone()], bandwidth: Some(Bytes(3)) },
     ];
-    for work in imports.into_iter().chain(copies).chain(in_pool).chain(others) {
+    for work in imports.into_iter().chain(copies).chain(in_pool).chain(work_in_group()).chain(others) {
         let task = Task {
             id: Uid::from_bits(7),
             work,
@@ -147,6 +163,12 @@ fn pool_probes_and_states_round_trip() {
             access: encrypted(),
             proof,
             secret: Some(UserData(vec![1])),
+            server: if proof.is_some() {
+                PoolServer::nfs("nas:/a", "vers=4")
+            } else {
+                PoolServer::iscsi(&["san".into()], "iqn.a")
+            }
+            .ok(),
         };
         assert_eq!(PoolProbe::try_from(v1::HostPoolProbe::from(&probe)), Ok(probe));
     }
@@ -185,6 +207,7 @@ fn searches_and_listings_round_trip() {
         provenance: Some(Provenance { method: CopyMethod::Reflink, reason: "a".into() }),
         owner: Some(owner()),
         tree: None,
+        needed_backup: None,
     };
     let listing =
         DiskListing { disks: vec![disk], completed: [(pool.name, [id].into())].into(), open: ["b".into()].into() };

@@ -112,7 +112,7 @@ async fn boot_plain_qemu(dir: &Path, command_line: &str) -> Result<f64> {
 }
 
 /// Returns the seconds since `started` when a log in the directory shows that the guest is up.
-async fn wait_for_boot(console_dir: &Path, started: Instant) -> Result<f64> {
+pub(super) async fn wait_for_boot(console_dir: &Path, started: Instant) -> Result<f64> {
     loop {
         let mut logs =
             fs::read_dir(console_dir).into_iter().flatten().filter_map(|entry| fs::read(entry.ok()?.path()).ok());

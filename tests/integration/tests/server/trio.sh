@@ -1,4 +1,4 @@
-# The start of the scripts of three servers, with a $name and a $number from 1 to 3: their network, and a way for the first to run
+# The start of the scripts of up to three servers, with a $name and a $number from 1 to 3: their network, and a way for the first to run
 # commands on the others.
 hostname "$name"
 echo "127.0.1.1 $name" >> /etc/hosts

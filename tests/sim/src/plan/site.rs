@@ -34,6 +34,9 @@ pub(crate) struct Equipment {
     pub(crate) has_balancer: bool,
     pub(crate) has_guest_cluster: bool,
     pub(crate) has_receiver: bool,
+    /// The first shared pool is a volume group.
+    pub(crate) has_lun: bool,
+    pub(crate) has_second_site: bool,
 }
 
 pub(super) fn plan(seed: u64) -> Plan {
@@ -55,6 +58,8 @@ pub(super) fn plan(seed: u64) -> Plan {
         has_balancer,
         has_guest_cluster: has_balancer && rng.chance(50),
         has_receiver: seed.is_multiple_of(4),
+        has_lun: seed % 3 == 1,
+        has_second_site: seed % 5 == 2,
     };
     let setup = Setup {
         settings,

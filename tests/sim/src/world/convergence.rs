@@ -107,7 +107,9 @@ impl World {
         if let Some(job) = state.running_jobs().find(|job| !job.is_stream() || job.vm.is_some_and(runs)) {
             return Some(format!("the job {} to {} is running", job.meta.uid, job.description));
         }
-        if let Some(pool) = self.find_unsettled_pool() {
+        if let Some(pool) =
+            self.find_unsettled_pool().or_else(|| self.find_unsettled_group()).or_else(|| self.find_outdated_copy())
+        {
             return Some(pool);
         }
         if let Some(object) = state.network_objects.values().find(|object| !object.is_ready()) {
@@ -303,5 +305,12 @@ impl World {
                 self.submit(operation);
             }
         }
+    }
+
+    fn find_outdated_copy(&self) -> Option<String> {
+        let state = self.latest_state();
+        let copy = state.pools().filter(|pool| !pool.is_withheld()).find_map(|pool| pool.backups.copy.as_ref())?;
+        (copy.complete_at.is_none() || !copy.failure.is_empty())
+            .then(|| format!("a pool does not follow its source: {copy:?}"))
     }
 }

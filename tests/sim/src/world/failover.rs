@@ -93,7 +93,7 @@ impl World {
         self.schedule_at(at, Event::Failover(event));
     }
 
-    const fn failover_setup(&self) -> &Setup {
+    pub(in crate::world) const fn failover_setup(&self) -> &Setup {
         self.settings.failover.as_ref().expect("only histories of failover have its events")
     }
 

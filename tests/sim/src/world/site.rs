@@ -14,17 +14,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use berth_control::admit::{self, CreatePool};
 use berth_model::host::{CordonOwner, Host};
 use berth_model::mobility::{DrainPlan, DrainState};
 use berth_model::network::{LoadBalancerSpec, NetworkObjectSpec};
 use berth_model::placement::Selector;
-use berth_model::storage::{BackupSchedule, Retention};
+use berth_model::storage::{BackupSchedule, CopySettings, Retention};
+use berth_model::testing::operator_actor;
 use berth_model::update::{ChannelIndex, Release, RolloutState, UpdateFile, UpdateSpec};
 use berth_model::{HostUid, Millis, Name, TimeZone, Timestamp, Uid};
 use berth_state::storage::BackupCommand;
 use berth_state::testing::network::{balancer, create_object, pool as address_pool};
 use berth_state::updates::{RolloutAction, UpdateCommand};
-use berth_state::{Body, Cluster, Precondition};
+use berth_state::{Body, Cluster, Command, Precondition};
 
 pub(super) use self::bugs::apply_with_bug;
 use super::client::create_pool;
@@ -140,6 +142,24 @@ impl World {
             Stage::Night if !has_schedule(state) => {
                 let put = BTreeMap::from([(name, schedule())]);
                 self.submit_command(BackupCommand::SetSchedules { pool, put, remove: Vec::new() });
+            }
+            Stage::Night
+                if self.failover_setup().equipment.has_second_site
+                    && state.pools().all(|pool| pool.backups.copy.is_none()) =>
+            {
+                let request = CreatePool {
+                    name: "far".into(),
+                    kind: "backup-directory".into(),
+                    location: "/mnt/far".into(),
+                    ..CreatePool::default()
+                };
+                let create =
+                    admit::create_pool(state, &request, self.side_rng.next_u128()).expect("the request is valid");
+                let settings = Some(CopySettings { source: pool, keeps_deleted: Millis(0), bandwidth: None });
+                let follow = BackupCommand::SetCopy { pool: "far".parse().expect("the name is valid"), settings };
+                let steps =
+                    [create, follow.into()].map(|body| Command { request: None, actor: operator_actor(), body }).into();
+                self.submit_command(Body::Transaction { steps });
             }
             Stage::Night if !self.are_faults_over => {
                 if let Some(command) = self.next_setup_command(state) {

@@ -4,6 +4,7 @@
 
 mod calls;
 mod data;
+mod group;
 mod layers;
 mod migration;
 mod pool_images;
@@ -82,8 +83,9 @@ struct OpenDisk {
 pub(super) struct Storage {
     files: BTreeMap<FileKey, File>,
     /// The backup that each of these files still reads from.
-    unfilled: BTreeMap<FileKey, FileKey>,
+    unfilled: BTreeMap<FileKey, DiskLocation>,
     trees: layers::Trees,
+    group: group::Group,
     /// By host and VM.
     open_disks: BTreeMap<(usize, VmUid), BTreeMap<VolumeUid, OpenDisk>>,
     /// Those of domains that have only a copy of their guest.

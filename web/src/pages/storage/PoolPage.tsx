@@ -34,6 +34,8 @@ function Details({ pool }: { pool: StoragePool }) {
               spec?.witnessLun && ["Witness LUN", spec.witnessLun],
               spec?.monitors.length && ["Monitors", spec.monitors.join(", ")],
               spec?.user && ["User", `client.${spec.user}`],
+spec?.nfs && ["NFS", `${spec.nfs} ${spec.nfsOptions}`],
+spec?.target && ["iSCSI", `${spec.target} at ${spec.portals.join(", ")}`],
               pool.health && ["Health", pool.health],
               spec?.copy && ["Copy of", spec.copy.source],
               spec?.copy && ["Complete as of", pool.copyCompleteAtMs ? dateTime(pool.copyCompleteAtMs) : "Not yet"],

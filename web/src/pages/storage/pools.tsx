@@ -26,6 +26,7 @@ const KINDS = [
   { value: "directory", label: "Directory on each host", field: "Path", example: "/srv/berth" },
   { value: "shared-directory", label: "Shared directory", field: "Path", example: "/mnt/nfs/berth" },
   { value: "lvm-thin", label: "LVM thin pool", field: "Volume group and pool", example: "vg0/thin" },
+  { value: "shared-lvm", label: "LVM on an array", field: "", example: "" },
   { value: "block", label: "LUNs of an array", field: "", example: "" },
   { value: "rbd", label: "Ceph RBD", field: "Pool in Ceph", example: "vms" },
   { value: "backup-directory", label: "Backups in a directory", field: "Path", example: "/mnt/backup" },
@@ -39,6 +40,7 @@ const ACCESS = [
 ];
 
 const isBackupKind = (kind: string | undefined) => kind === "s3" || kind === "backup-directory";
+const isLunKind = (kind: string | undefined) => kind === "block" || kind === "shared-lvm";
 const OVERCOMMIT_HINT = "The sizes of all disks together may be this many percent of the capacity.";
 const MONITORS_HINT = "Each HOST or HOST:PORT, with commas between them.";
 
@@ -53,6 +55,7 @@ export function kindOf({ spec }: StoragePool): string {
 export function PoolBadge({ pool }: { pool: StoragePool }) {
   if (pool.health.startsWith("HEALTH_ERR")) return <Badge tone="bad">Ceph error</Badge>;
   if (pool.health.startsWith("HEALTH_WARN")) return <Badge tone="warn">Ceph warning</Badge>;
+if (pool.health && isLunKind(pool.spec?.kind)) return <Badge tone="warn">Needs attention</Badge>;
   if (pool.copyFailure) return <Badge tone="warn">Copy fails</Badge>;
   if (pool.withheld) return <Badge tone="warn">Withheld</Badge>;
   if (pool.readyHosts > 0 && pool.missingImages.length > 0) return <Badge tone="warn">Lacks images</Badge>;
@@ -91,14 +94,17 @@ export function CreatePool({ onClose }: Closable) {
     key: "",
     access: "",
     copyOf: "",
+nfs: "", nfsOptions: "", portals: "", target: "",
   });
   const pools = useRead(PoolService.method.listPools, {}).data?.pools ?? [];
   const sources = pools.filter((pool) => holdsBackups(pool) && !pool.spec?.copy).map(({ meta }) => meta?.name ?? "");
   const kind = KINDS.find(({ value }) => value === values.kind);
-  const [isBlock, isS3, isRbd] = [values.kind === "block", values.kind === "s3", values.kind === "rbd"];
-  const isThin = !isBlock && !isBackupKind(values.kind);
+  const [hasLuns, isS3, isRbd] = [isLunKind(values.kind), values.kind === "s3", values.kind === "rbd"];
+  const isThin = !hasLuns && !isBackupKind(values.kind);
   const hasFiles = values.kind === "directory" || values.kind === "shared-directory";
   const preallocate = hasFiles && values.preallocate;
+const canMount = values.kind.endsWith("-directory");
+const nfs = canMount ? values.nfs.trim() : "";
   return (
     <ChangeForm
       title="Create a pool"
@@ -109,7 +115,8 @@ export function CreatePool({ onClose }: Closable) {
         name: read.name(values.name),
         spec: {
           kind: values.kind,
-          ...(isBlock ? { devices: read.list(read.text(values.devices)) } : { location: read.text(values.location) }),
+          ...(hasLuns ? { devices: read.list(read.text(values.devices)), portals: read.list(values.portals), target: values.target.trim() } : { location: nfs ? values.location.trim() : read.text(values.location) }),
+...(nfs && { nfs, nfsOptions: values.nfsOptions.trim() }),
           ...(isS3 && { region: values.region.trim(), secret: read.text(values.secret) }),
           ...(isBackupKind(values.kind) && { key: values.key, access: values.access }),
           ...(isBackupKind(values.kind) && values.copyOf && { copy: { source: values.copyOf } }),
@@ -128,7 +135,15 @@ export function CreatePool({ onClose }: Closable) {
         <NameField {...bind("name")} />
         <SelectField label="Kind" options={KINDS} {...bind("kind")} />
       </FieldRow>
-      {isBlock ? (
+{canMount && (<FieldRow>
+<TextField label="NFS export" mono placeholder="10.0.0.9:/tank/vms" hint="Every host mounts it. Leave it empty if you mount the directory yourself." {...bind("nfs")} />
+<TextField label="NFS options" mono placeholder="vers=4.2" {...bind("nfsOptions")} />
+</FieldRow>)}
+{hasLuns && (<FieldRow>
+<TextField label="iSCSI portals" mono placeholder="10.0.1.9, 10.0.2.9" hint="Every host logs in. Leave it empty for Fibre Channel." {...bind("portals")} />
+<TextField label="iSCSI target" mono placeholder="iqn.2005-10.com.example:vms" {...bind("target")} />
+</FieldRow>)}
+      {hasLuns ? (
         <TextArea
           label="LUNs"
           required
@@ -140,9 +155,9 @@ export function CreatePool({ onClose }: Closable) {
         <TextField
           label={kind?.field ?? ""}
           mono
-          required
-          placeholder={kind?.example}
-          hint="It must exist. All hosts then check whether they can use it."
+          required={!nfs}
+placeholder={nfs ? `/mnt/berth/${values.name}` : kind?.example}
+hint={nfs ? "Where the hosts mount it." : "It must exist. All hosts then check whether they can use it."}
           {...bind("location")}
         />
       )}
@@ -203,7 +218,7 @@ function EditPool({ pool: { meta, spec }, onClose }: Closable & { pool: StorageP
     witness: spec?.witnessLun ?? "",
     monitors: spec?.monitors.join(", ") ?? "",
   });
-  const isBlock = spec?.kind === "block";
+  const hasLuns = isLunKind(spec?.kind);
   return (
     <ChangeForm
       title={`Change the pool ${meta?.name}`}
@@ -222,7 +237,7 @@ function EditPool({ pool: { meta, spec }, onClose }: Closable & { pool: StorageP
       })}
       onClose={onClose}
     >
-      {isBlock && (
+      {hasLuns && (
         <TextArea
           label="LUNs to add"
           rows={3}
@@ -230,7 +245,7 @@ function EditPool({ pool: { meta, spec }, onClose }: Closable & { pool: StorageP
           {...bind("devices")}
         />
       )}
-      {isBlock && (
+      {spec?.kind === "block" && (
         <TextField
           label="Witness LUN"
           mono
@@ -239,7 +254,7 @@ function EditPool({ pool: { meta, spec }, onClose }: Closable & { pool: StorageP
         />
       )}
       {spec?.kind === "rbd" && <TextField label="Monitors" mono required hint={MONITORS_HINT} {...bind("monitors")} />}
-      {!isBlock && <CountField label="Overcommit in percent" required hint={OVERCOMMIT_HINT} {...bind("overcommit")} />}
+      {!hasLuns && <CountField label="Overcommit in percent" required hint={OVERCOMMIT_HINT} {...bind("overcommit")} />}
     </ChangeForm>
   );
 }
@@ -282,7 +297,7 @@ function DeletePool({ pool: { meta }, onClose }: Closable & { pool: StoragePool 
 export function usePoolActions(): (pool: StoragePool) => MenuItem[] {
   const [can, opener] = [useCan(), useOpener()];
   return (pool) => {
-    const isBuiltIn = !pool.spec?.location && pool.spec?.kind !== "block";
+    const isBuiltIn = !pool.spec?.location && !isLunKind(pool.spec?.kind);
     const mayChange = can("cluster.update", "") && !isBuiltIn;
     return [
       mayChange && !holdsBackups(pool) && { label: "Change…", onSelect: opener(EditPool, { pool }) },

@@ -121,6 +121,7 @@ fn only_a_new_pool_becomes_a_copy_and_it_takes_no_backups() {
         kind: PoolKind::BackupDirectory { path: "/mnt/far".into() },
         overcommit_percent: 100,
         preallocates: false,
+        server: None,
     };
     world.apply_ok(StorageCommand::CreatePool { pool: new_object("far"), spec }.into());
     let follow = |pool, source| {
@@ -151,4 +152,28 @@ fn client_without_years_keeps_them() {
             expected
         );
     }
+}
+
+#[test]
+fn adopted_disk_ends_an_outdated_stream_and_gets_its_own() {
+    let (mut world, _, stream) = world_with_stream();
+    let (volume, backup) = stream.streamed_volumes()[0].clone();
+    let disk = berth_state::storage::PresentDisk {
+        volume,
+        expect: ANY,
+        pool: name("nfs"),
+        host: None,
+        id: new_object("later").uid,
+        device: None,
+        is_standalone: true,
+        provenance: world.cluster.volumes[&volume].storage.provenance.clone(),
+        tree: None,
+        needed_backup: Some(backup.clone()),
+    };
+    world.apply_ok(StorageCommand::AdoptDisks { disks: vec![disk] }.into());
+    assert_eq!(
+        world.cluster.running_jobs().map(|job| job.streamed_volumes()).collect::<Vec<_>>(),
+        [[(volume, backup)]]
+    );
+    world.apply_rejected(delete_backup());
 }

@@ -74,6 +74,7 @@ fn world_with_overlay(version: u32) -> World {
         kind: PoolKind::SharedDirectory { path: "/mnt/nfs".into() },
         overcommit_percent: 100,
         preallocates: false,
+        server: None,
     };
     world.apply_ok(StorageCommand::CreatePool { pool: new_object("nfs"), spec }.into());
     for number in [1, 2] {

@@ -42,6 +42,7 @@ fn found(volume: VolumeUid, id: &str, pool: &str, revision: Option<u64>) -> Foun
         provenance: Some(Provenance { method: CopyMethod::FullCopy, reason: String::new() }),
         owner: revision.map(|revision| DiskOwner { volume, incarnation: Incarnation(0), revision: Revision(revision) }),
         tree: None,
+        needed_backup: None,
     }
 }
 

@@ -103,7 +103,8 @@ fn create_pool(cluster: &mut Cluster, changes: &mut Vec<Change>, ceph: &Ceph) ->
         secret: SecretRef { project: Name::default_project(), name },
     });
     let pool = NewObject::new(pool_uid(ceph), Name::default_project(), ceph.spec.pool.clone());
-    let spec = PoolSpec { kind, overcommit_percent: PoolSpec::DEFAULT_OVERCOMMIT_PERCENT, preallocates: false };
+    let spec =
+        PoolSpec { kind, overcommit_percent: PoolSpec::DEFAULT_OVERCOMMIT_PERCENT, preallocates: false, server: None };
     storage::execute(cluster, changes, &StorageCommand::CreatePool { pool, spec })
 }
 

@@ -46,7 +46,12 @@ pub(super) fn complete(
     let fence = fence.ok_or(Rejection::PlanOutdated)?;
     let recoverable = cluster.protected_vms_on(uid).filter(|vm| cluster.recovery_obstacle(vm, &host, proof).is_none());
     let vms: BTreeSet<VmUid> = recoverable.map(|vm| vm.uid()).collect();
-    storage::abandon_host(cluster, changes, &host, |job: &Job| job.vm.is_some_and(|vm| vms.contains(&vm)));
+    let is_of_vms = |job: &Job| job.vm.is_some_and(|vm| vms.contains(&vm));
+    match proof {
+        FenceProof::Bmc => storage::leave_groups(cluster, changes, uid),
+        FenceProof::Lease => storage::detach_merges(cluster, changes, is_of_vms),
+    }
+    storage::abandon_host(cluster, changes, &host, is_of_vms);
     let placed: Vec<VmUid> = cluster.vms_on(uid).map(|vm| vm.uid()).filter(|vm| vms.contains(vm)).collect();
     for vm in placed {
         migration::delete_kept_files(cluster, changes, vm, &[MigrationState::Switched, MigrationState::Aborting]);

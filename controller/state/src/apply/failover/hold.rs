@@ -42,6 +42,7 @@ pub(super) fn release(cluster: &mut Cluster, changes: &mut Vec<Change>, uid: VmU
     let vm = cluster.vms.get(&uid).filter(|vm| cluster.can_release(vm));
     let old_host = vm.and_then(|vm| vm.assignment.as_ref()).ok_or(Rejection::PlanOutdated)?.host;
     let host = find_host(cluster, old_host, Precondition::default())?;
+    storage::detach_merges(cluster, changes, |job| job.vm == Some(uid));
     storage::abandon_host(cluster, changes, &host, |job: &Job| job.vm == Some(uid));
     migration::end_for_vm(cluster, changes, uid, "its host has lost a pool of the VM");
     let (host, vm) = (find_host(cluster, old_host, Precondition::default())?, Vm::clone(&cluster.vms[&uid]));

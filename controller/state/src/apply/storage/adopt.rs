@@ -8,7 +8,7 @@ use berth_model::storage::Job;
 use berth_model::vm::{DomainState, Vm};
 use berth_model::{HostUid, VmUid, VolumeUid};
 
-use super::{find_volume, job, not_found, pool, refused};
+use super::{find_volume, job, not_found, pool, refused, stream};
 use crate::apply::hotplug;
 use crate::apply::vm::find_undeleted_vm;
 use crate::claims::{self, Operation};
@@ -22,6 +22,7 @@ pub(super) fn disks(
 ) -> Result<Outcome, Rejection> {
     let mut holders = BTreeSet::new();
     for disk in disks {
+        stream::end_outdated(cluster, changes, disk.volume);
         holders.extend(switch_volume(cluster, changes, disk)?);
     }
     for holder in holders {
@@ -31,6 +32,7 @@ pub(super) fn disks(
             Some(host) => job::leave_host(cluster, changes, holder, Some(host), false),
             None => detach_distant_volumes(cluster, changes, Vm::clone(&vm)),
         }
+        stream::resume(cluster, changes, &vm, disks)?;
     }
     Ok(Outcome::Done)
 }
@@ -41,7 +43,8 @@ fn switch_volume(
     changes: &mut Vec<Change>,
     disk: &PresentDisk,
 ) -> Result<Option<VmUid>, Rejection> {
-    let PresentDisk { volume, expect, pool, host, id, device, is_standalone, provenance, tree } = disk.clone();
+    let PresentDisk { volume, expect, pool, host, id, device, is_standalone, provenance, tree, needed_backup: _ } =
+        disk.clone();
     let mut volume = find_volume(cluster, volume, expect)?;
     claims::check(cluster.claim_on_volume(volume.uid()), Operation::DiskChange)?;
     if pool::find(cluster, &pool)?.spec.kind.is_shared() == host.is_some() {

@@ -37,6 +37,7 @@ pub(in crate::apply) fn follow_size(cluster: &mut Cluster, changes: &mut Vec<Cha
         }
         if followed.spec != volume.spec {
             cluster.put_volume(changes, followed);
+            super::grow_in_group(cluster, changes, VolumeUid(vm.meta.uid));
         }
     }
 }

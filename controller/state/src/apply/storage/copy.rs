@@ -240,7 +240,10 @@ pub(in crate::apply) fn check_growth(cluster: &Cluster, volume: &Volume, size: B
             .check_pool(pool, host, more)
             .map_err(|obstacle| too_large(format!("host {} {obstacle}", host.meta.name)))?;
     } else if pool.spec.kind.is_shared() {
-        let host = choose_host(cluster, None, &BTreeMap::from([(&pool.meta.name, more)]))?;
+        let tree = volume.storage.tree.filter(|_| pool.spec.kind.is_group());
+        let layers = 1 + tree.map_or(0, |tree| cluster.snapshots_in_tree(tree).count()) as u64;
+        let host =
+            choose_host(cluster, None, &BTreeMap::from([(&pool.meta.name, Bytes(more.0.saturating_mul(layers)))]))?;
         if let Some(device) = &volume.storage.device
             && cluster.device_size(pool, host, device).is_none_or(|capacity| capacity < size)
         {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_model::storage::{DiskFile, Job, JobAction, Pool, PoolKind, VolumeRole};
+use berth_model::storage::{DiskFile, Job, JobAction, Pool, VolumeRole};
 use berth_model::vm::{Vm, VmSpec};
 use berth_model::volume::{Disk, IoLimits, Volume, VolumeSource, VolumeSpec};
 use berth_model::{Meta, Name, VmUid, VolumeUid};
@@ -121,7 +121,9 @@ fn take_over(
     if volume.storage.role != VolumeRole::UnusedCopy {
         volume.storage.role = VolumeRole::Plain;
     }
+    let new_uid = volume.uid();
     cluster.put_volume(changes, Volume { spec: boot_disk.spec, holder: boot_disk.holder, ..volume });
+    super::grow_in_group(cluster, changes, new_uid);
     Ok(())
 }
 
@@ -203,7 +205,7 @@ fn fill(
         volume.storage.set_pool(&name);
         let kind = &pool::find(cluster, &name)?.spec.kind;
         // A host cannot tell a new LUN from one with data, so it never fills one by itself.
-        if original.file.is_some() || matches!(kind, PoolKind::Block { .. }) {
+        if original.file.is_some() || !kind.luns().is_empty() {
             let image = if let VolumeSource::Image(image) = &volume.spec.source { Some(image.sha256) } else { None };
             requests.push(CopyRequest {
                 source_volume: original.volume.filter(|_| original.file.is_some()),

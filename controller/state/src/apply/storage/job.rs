@@ -8,7 +8,7 @@ use berth_model::vm::Vm;
 use berth_model::volume::Volume;
 use berth_model::{Bytes, HostUid, Meta, Name, Stamp, Uid, VmUid, VolumeUid};
 
-use super::{copy, derive_uid, layers, not_found, refused, stream};
+use super::{copy, derive_uid, group, layers, not_found, refused, stream};
 use crate::claims::Operation;
 use crate::{Change, Cluster, Outcome, Rejection};
 
@@ -39,6 +39,7 @@ pub(super) fn start(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job) 
     let uid = job.meta.uid;
     check_start(cluster, uid)?;
     cluster.set_job(changes, uid, Some(job));
+    group::create_targets(cluster, changes, uid);
     Ok(Outcome::Job(uid))
 }
 
@@ -148,11 +149,13 @@ pub(super) fn finish(
             fail(cluster, changes, job, message.clone());
             return Ok(Outcome::Job(uid));
         }
-        (JobAction::Delete { .. }, JobResult::Done) => {
+        (JobAction::Delete { file }, JobResult::Done) => {
+            group::retire(cluster, changes, std::slice::from_ref(file));
             cluster.set_job(changes, uid, None);
             return Ok(Outcome::Done);
         }
         (JobAction::Merge { removed, kept, .. }, JobResult::Copied { disks, .. }) => {
+            group::retire(cluster, changes, removed);
             layers::finish_merge(cluster, changes, removed, &kept.iter().copied().zip(disks).collect());
             cluster.set_job(changes, uid, None);
             return Ok(Outcome::Done);
@@ -287,7 +290,7 @@ pub(super) fn end_placement(cluster: &mut Cluster, changes: &mut Vec<Change>, vm
 }
 
 /// Ends a job, and removes everything that it was creating.
-fn fail(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job, message: String) {
+pub(super) fn fail(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job, message: String) {
     let message = match (job.gave_way_to.as_str(), cluster.claim_of_job(&job).operation) {
         ("", _) => message,
         (other, Operation::ScheduledBackup) => format!("it gave way to a {other}; its schedule will repeat it"),
@@ -388,6 +391,7 @@ pub(in crate::apply) fn forget_host(cluster: &mut Cluster, changes: &mut Vec<Cha
     for job in jobs {
         fail(cluster, changes, job, format!("host {} was removed", host.meta.name));
     }
+    group::leave_groups(cluster, changes, host.uid());
     cluster.set_pools_on_host(host.uid(), Vec::new());
 }
 

@@ -96,7 +96,9 @@ pub(super) fn start_merge(
     let removals = || cluster.jobs_in_tree(tree).filter_map(|job| Some((job, job.deleted_file()?)));
     let (removal, file) = removals().next().ok_or_else(|| refused("there is nothing to merge"))?;
     let volume = cluster.volumes_in_tree(tree).next();
+    let guest = volume.and_then(|volume| cluster.vms.get(&volume.holder?)?.observed.as_ref());
     let action = JobAction::Merge {
+        needs_guest: cluster.is_group(&file.pool) && guest.is_some_and(|guest| guest.state.is_active()),
         removed: removals().map(|(_, file)| file.clone()).collect(),
         kept: cluster.snapshots_in_tree(tree).map(|(_, disk)| disk.file.id).collect(),
         volume: volume.map(berth_model::volume::Volume::uid),

@@ -8,6 +8,7 @@ mod backup;
 mod boot_disk;
 mod copy;
 mod create;
+mod group;
 mod import;
 mod import_limits;
 mod job;
@@ -27,6 +28,7 @@ use berth_model::{Uid, VolumeUid};
 pub(super) use backup::check_is_no_key;
 pub(super) use boot_disk::{check_spec_change, follow_size};
 pub(super) use copy::check_growth;
+pub(super) use group::{detach_merges, grow_in_group, leave_groups};
 pub(super) use import::forget as forget_import;
 pub(super) use import_limits::check as check_import_limits;
 pub(super) use job::{abandon_host, delete_file, forget_host, forget_project, leave_host, remove_vm};
@@ -98,6 +100,7 @@ fn dispatch(cluster: &mut Cluster, changes: &mut Vec<Change>, command: &StorageC
             let scope = replace::Scope { parts, replaces_lost: false, host: None };
             replace::restore(cluster, changes, *job, (project, name), *expect, scope)
         }
+        StorageCommand::Group { pool, command } => group::execute(cluster, changes, *pool, command),
         StorageCommand::MergeLayers { job, tree } => layers::start_merge(cluster, changes, *job, *tree),
         StorageCommand::DeleteSnapshot { project, name, expect } => {
             snapshot::delete(cluster, changes, project, name, *expect)

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use berth_model::image::Sha256Digest;
 use berth_model::storage::{
-    ImageInPool, Pool, PoolBackups, PoolKind, PoolOnHost, PoolSpec, StorageClass, StorageClassSpec,
+    GroupChange, ImageInPool, Pool, PoolBackups, PoolKind, PoolOnHost, PoolServer, PoolSpec, StorageClass,
+    StorageClassSpec, VolumeGroup,
 };
 use berth_model::{Bytes, HostUid, Name, Uid};
 
@@ -48,13 +49,19 @@ fn check_exclusive(cluster: &Cluster, pool: &Pool) -> Result<(), Rejection> {
             vec![path.clone()]
         }
         PoolKind::LvmThin { volume_group, thin_pool } => vec![format!("{volume_group}/{thin_pool}")],
-        PoolKind::Block { devices } => devices.clone(),
+        PoolKind::Block { devices } | PoolKind::SharedLvm { devices } => devices.clone(),
         PoolKind::S3 { url, .. } => vec![url.clone()],
         PoolKind::Rbd(ceph) => ceph.monitors.iter().map(|monitor| format!("{} at {monitor}", ceph.pool)).collect(),
     };
     let own = places(&pool.spec.kind);
     check_count(&pool.meta.name, "LUNs in one pool", own.len(), MAX_DEVICES)?;
     for other in cluster.pools().filter(|other| other.meta.name != pool.meta.name) {
+        if let (Some(PoolServer::Nfs { export, .. }), Some(PoolServer::Nfs { export: taken, .. })) =
+            (&pool.spec.server, &other.spec.server)
+            && export == taken
+        {
+            return Err(refused(format!("{export} belongs to pool {}", other.meta.name)));
+        }
         if let Some(place) = places(&other.spec.kind).iter().find(|place| own.contains(place)) {
             return Err(refused(format!("{place} belongs to pool {}", other.meta.name)));
         }
@@ -72,7 +79,8 @@ pub(super) fn create(
         return Err(Rejection::NameTaken { kind: "pool".into(), name: new.name.to_string() });
     }
     check_count(&new.name, "pools", cluster.pools().count() + 1, MAX_POOLS)?;
-    let pool = Pool {
+    let mut pool = Pool {
+        group: VolumeGroup::default(),
         meta: new.to_meta(cluster.last_entry_time),
         spec: spec.clone(),
         is_initialised: false,
@@ -80,6 +88,7 @@ pub(super) fn create(
         backups: PoolBackups::default(),
         images: BTreeMap::new(),
     };
+    add_to_group(&mut pool, spec.kind.luns());
     check_exclusive(cluster, &pool)?;
     cluster.set_pool(changes, &new.name, Some(pool));
     Ok(Outcome::Done)
@@ -98,7 +107,7 @@ pub(super) fn update(
     let mut pool = before.clone();
     pool.spec.overcommit_percent = overcommit_percent.unwrap_or(pool.spec.overcommit_percent);
     match &mut pool.spec.kind {
-        PoolKind::Block { devices } => {
+        PoolKind::Block { devices } | PoolKind::SharedLvm { devices } => {
             devices.extend_from_slice(add_devices);
             devices.sort();
             devices.dedup();
@@ -106,7 +115,19 @@ pub(super) fn update(
         _ if add_devices.is_empty() => {}
         kind => return Err(refused(format!("pool {name} is of the kind {}, which has no LUNs", kind.name()))),
     }
+    if pool.spec.kind.is_group() && pool.spec.overcommit_percent > 100 {
+        return Err(refused(format!("pool {name} gives each disk all its space, so it cannot book more than 100 %")));
+    }
+    add_to_group(&mut pool, add_devices);
     store_if_changed(cluster, changes, pool)
+}
+
+fn add_to_group(pool: &mut Pool, devices: &[String]) {
+    for change in devices.iter().cloned().map(GroupChange::AddLun) {
+        if pool.spec.kind.is_group() && !pool.group.changes.contains(&change) {
+            pool.group.changes.push(change);
+        }
+    }
 }
 
 pub(super) fn set_monitors(
@@ -169,6 +190,17 @@ pub(super) fn delete(
     if let Some(user) = user {
         return Err(refused(format!("pool {name} cannot be deleted: {user} uses it")));
     }
+    // Its LUNs could go to another pool while a host still writes to them.
+    let group = &pool.group;
+    let has_disks =
+        group.changes.iter().any(|change| !matches!(change, GroupChange::AddLun(_))) || group.retired_in.is_some();
+    let is_reachable = || cluster.hosts.values().any(|host| cluster.pool_space(pool, host).is_ok());
+    if group.turn.is_some() || has_disks && is_reachable() {
+        let reason = cluster
+            .group_obstacle(pool)
+            .unwrap_or_else(|| "a host is changing or erasing its volumes; try again".into());
+        return Err(refused(format!("pool {name} cannot be deleted yet: {reason}")));
+    }
     cluster.set_pool(changes, name, None);
     Ok(Outcome::Done)
 }
@@ -183,6 +215,7 @@ pub(super) fn store_probes(
         return Err(not_found("host", host));
     }
     cluster.set_pools_on_host(host, pools.to_vec());
+    super::group::note_user(cluster, changes, host);
     let is_ready = |pool: &Pool| matches!(cluster.pool_on_host(pool, host), Some(PoolOnHost::Ready { .. }));
     let initialised: Vec<Pool> =
         cluster.pools().filter(|pool| !pool.is_initialised && is_ready(pool)).cloned().collect();

@@ -40,7 +40,7 @@ pub(super) fn move_volume(
         return Err(refused(format!("volume {label} must stay on the host of its VM; move the VM instead")));
     }
     let is_at_target = target == *volume.storage.pool_name() && (host.is_none() || host == volume.host);
-    if is_at_target || source.is_none() && !matches!(kind, PoolKind::Block { .. }) {
+    if is_at_target || source.is_none() && kind.luns().is_empty() {
         // There is nothing to copy. The job is still recorded, so that clients can wait for every move in the same way.
         if !is_at_target && (host.is_some() || kind.is_shared()) {
             copy::choose_host(cluster, host, &BTreeMap::from([(&target, volume.spec.size)]))?;

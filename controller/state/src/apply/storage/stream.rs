@@ -3,11 +3,13 @@
 //! The disks have what the guest has written since, and are useless without the backup. So the job ends only when they are
 //! whole, or with the VM (invariant: A backup outlives the disks that read from it).
 
-use berth_model::storage::{Job, JobAction, JobResult, Snapshot};
-use berth_model::{VmUid, VolumeUid};
+use berth_model::storage::{DiskFile, Job, JobAction, JobResult, Snapshot};
+use berth_model::vm::Vm;
+use berth_model::{Uid, VmUid, VolumeUid};
 
 use super::{derive_uid, job, pool, refused};
 use crate::apply::power::stays_down;
+use crate::storage::PresentDisk;
 use crate::{Change, Cluster, Outcome, Rejection};
 
 /// `restore` is the job that is to create the empty disks.
@@ -35,11 +37,41 @@ pub(super) fn successor(cluster: &Cluster, restore: &Job) -> Option<Job> {
     let JobAction::Fill { new_vm } = restore.action else { return None };
     let vm = cluster.vms.get(&new_vm.filter(|_| restore.options.is_instant)?)?;
     let volumes = restore.copies.iter().filter_map(|copy| copy.target_volume.zip(copy.source.clone())).collect();
+    Some(Job { snapshot: restore.snapshot.clone(), ..new(cluster, restore.meta.uid, vm, volumes) })
+}
+
+/// For restored controllers, which have just adopted these disks.
+pub(super) fn resume(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    vm: &Vm,
+    disks: &[PresentDisk],
+) -> Result<(), Rejection> {
+    let volumes: Vec<_> = disks.iter().filter_map(|disk| Some((disk.volume, disk.needed_backup.clone()?))).collect();
+    for (_, backup) in &volumes {
+        if backup.series.is_none() || !pool::find(cluster, &backup.pool)?.spec.kind.is_for_backups() {
+            return Err(refused(format!("disk {} of pool {} is no backup", backup.id, backup.pool)));
+        }
+    }
+    if volumes.is_empty() {
+        return Ok(());
+    }
+    job::start(cluster, changes, new(cluster, disks[0].id, vm, volumes)).map(drop)
+}
+
+/// For a volume that has a newer disk, which it can have got only after it was filled.
+pub(super) fn end_outdated(cluster: &mut Cluster, changes: &mut Vec<Change>, volume: VolumeUid) {
+    if let Some(stream) = cluster.job_of_volume(volume).filter(|job| job.is_stream() && !job.is_cancelled) {
+        job::end(cluster, changes, Job::clone(stream), JobResult::Done);
+    }
+}
+
+fn new(cluster: &Cluster, seed: Uid, vm: &Vm, volumes: Vec<(VolumeUid, DiskFile)>) -> Job {
     // Every refusal names the job, and offers to cancel it.
     let description = format!("fill the disks of VM {} from its backup; cancelling deletes the VM", vm.meta.name);
-    let uid = derive_uid(restore.meta.uid, "stream", 0);
-    let stream = job::new(cluster, uid, &restore.meta.project, JobAction::Stream { volumes }, description);
-    Some(Job { vm: new_vm, snapshot: restore.snapshot.clone(), ..stream })
+    let stream =
+        job::new(cluster, derive_uid(seed, "stream", 0), &vm.meta.project, JobAction::Stream { volumes }, description);
+    Job { vm: Some(vm.uid()), ..stream }
 }
 
 /// Deletes the VM. Its unfilled volumes follow in [`end_with_vm`].

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_model as model;
 use berth_model::image::Sha256Digest;
-use berth_model::{Bytes, HostUid, Millis, Name, Timestamp, Uid, VmUid, VolumeUid};
+use berth_model::{BootId, Bytes, HostUid, Millis, Name, Revision, Timestamp, Uid, VmUid, VolumeUid};
 use berth_stored::layout::vm::{IoLimits, VolumeSpec};
 use berth_stored::{stored_enum, stored_struct};
 
@@ -26,6 +26,25 @@ stored_enum! {
         BackupDirectory { path: String },
         S3 { url: String, region: String, secret: SecretRef },
         #[since(3)] Rbd(pool: RbdPool),
+        #[since(4)] SharedLvm { devices: Vec<String> },
+    }
+    PoolServer = model::storage::PoolServer {
+        Nfs { export: String, options: String }, Iscsi { portals: Vec<String>, target: String },
+    }
+    GroupChange = model::storage::GroupChange {
+        AddLun(device: String),
+        Create { job: Uid, tree: Uid, name: Uid, layer: Option<Revision>, size: Bytes },
+        Grow { tree: Uid, size: Bytes },
+        Retire { tree: Uid, names: Vec<Uid>, before: Revision },
+        Remove(up_to: Revision),
+    }
+    GroupCommand = crate::storage::GroupCommand {
+        BeginTurn { host: HostUid, change: GroupChange },
+        EndTurn { number: Revision, failure: Option<String> },
+        EndUnknownTurn,
+        NoteErased(up_to: Revision),
+        NoteFailure(message: String),
+        DropLun(device: String),
     }
     PoolOnHost = model::storage::PoolOnHost {
         Ready { space: StoragePool, capabilities: PoolCapabilities, devices: Vec<(String, Bytes)> },
@@ -54,7 +73,7 @@ stored_enum! {
         MoveVm,
         Delete { file: DiskFile },
         #[since(3)] Verify,
-        #[since(4)] Merge { removed: Vec<DiskFile>, kept: Vec<Uid>, volume: Option<VolumeUid> },
+        #[since(4)] Merge { removed: Vec<DiskFile>, kept: Vec<Uid>, volume: Option<VolumeUid>, needs_guest: bool },
         #[since(4)] Stream { volumes: Vec<(VolumeUid, DiskFile)> },
     }
     JobResult = model::storage::JobResult {
@@ -102,6 +121,7 @@ stored_enum! {
         #[since(4)] NotePoolImages { pool: Uid, images: Vec<(Sha256Digest, Option<ImageInPool>)> },
         #[since(4)] GiveWay { job: Uid, to: String },
         #[since(4)] MergeLayers { job: Uid, tree: Uid },
+        #[since(4)] Group { pool: Uid, command: GroupCommand },
     }
 }
 
@@ -111,12 +131,23 @@ stored_struct! {
     PoolSpec = model::storage::PoolSpec {
         kind: PoolKind, overcommit_percent: u32;
         #[tag(1600, since = 4)] preallocates: bool,
+        #[tag(1683, since = 4)] server: Option<PoolServer>,
+    }
+    Turn = model::storage::Turn { number: Revision, host: HostUid, boot: BootId, change: GroupChange }
+    VolumeGroup = model::storage::VolumeGroup {
+        changes: Vec<GroupChange>,
+        turn: Option<Turn>,
+        may_have_unknown_turn: bool,
+        users: Vec<HostUid>,
+        retired_in: Option<Revision>,
+        failure: String,
     }
     Pool = model::storage::Pool {
         meta: Meta, spec: PoolSpec, is_initialised: bool;
         #[tag(1013, since = 3)] witness_lun: Option<String>,
         #[tag(1015, since = 3)] backups: PoolBackups,
         #[tag(1520, since = 4)] images: BTreeMap<Sha256Digest, ImageInPool>,
+        #[tag(1684, since = 4)] group: VolumeGroup,
     }
     PoolCapabilities = model::storage::PoolCapabilities {
         file_system: String, reflink: bool, thin: bool, direct_io: bool;
@@ -198,6 +229,7 @@ stored_struct! {
         is_standalone: bool,
         provenance: Option<Provenance>;
         #[tag(1678, since = 4)] tree: Option<Uid>,
+        #[tag(1685, since = 4)] needed_backup: Option<DiskFile>,
     }
     // Where it is stored follows the frozen bytes: see `VolumeWithStorage`.
     #[omit(storage)]

@@ -22,7 +22,7 @@ fn rbd_golden_bytes() {
     for command in [
         StorageCommand::CreatePool {
             pool: NewObject::new(uid, name("default"), name("ceph")),
-            spec: PoolSpec { kind, overcommit_percent: 400, preallocates: false },
+            spec: PoolSpec { kind, overcommit_percent: 400, preallocates: false, server: None },
         },
         StorageCommand::SetMonitors { name: name("ceph"), monitors, expect: Precondition::default() },
         StorageCommand::NotePools { host: host_uid(1), pools: vec![(uid, state)] },

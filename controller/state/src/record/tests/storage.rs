@@ -56,7 +56,7 @@ fn every_command() -> Vec<Body> {
     ]
     .map(|kind| StorageCommand::CreatePool {
         pool: new_object("pool"),
-        spec: PoolSpec { kind, overcommit_percent: 150, preallocates: false },
+        spec: PoolSpec { kind, overcommit_percent: 150, preallocates: false, server: None },
     });
     let vms = [BootContent::Image, BootContent::Volume(volume), BootContent::Vm(vm), BootContent::Snapshot(name("s"))]
         .map(|content| StorageCommand::CreateVm {
@@ -217,6 +217,7 @@ fn cluster_version_3_golden_bytes() {
         is_standalone: true,
         provenance: Some(Provenance { method: CopyMethod::FullCopy, reason: "why".into() }),
         tree: None,
+        needed_backup: None,
     };
     let bodies = [note, StorageCommand::AdoptDisks { disks: vec![disk] }.into()];
     assert!(bodies.iter().all(|body| body.required_cluster_version() == 3));

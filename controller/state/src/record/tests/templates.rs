@@ -23,8 +23,12 @@ fn templates_golden_bytes() {
     let (method, cause) = (MigrationMethod::Live, MigrationCause::Memory);
     let request =
         MigrationCommand::Request { uid: Uid::from_bits(1), vm: vm_uid(1), to: None, method, cause, priority: None };
-    let spec =
-        PoolSpec { kind: PoolKind::Directory { path: "/srv/db".into() }, overcommit_percent: 100, preallocates: true };
+    let spec = PoolSpec {
+        kind: PoolKind::Directory { path: "/srv/db".into() },
+        overcommit_percent: 100,
+        preallocates: true,
+        server: None,
+    };
     let bodies: [(&str, Body); 3] = [
         ("CreateVm", create_vm_command(1, vm)),
         ("RequestMigration", request.into()),

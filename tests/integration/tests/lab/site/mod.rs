@@ -82,6 +82,17 @@ impl Site {
         )
         .await;
         let vault = create_shared_pool(&world, "vault", "backup-directory").await;
+        let far = scratch.join("far");
+        std::fs::create_dir(&far).unwrap();
+        berth(
+            &world,
+            &format!(
+                "pool create far --kind backup-directory --path {} --copy-of vault --keep-deleted 1m",
+                far.display()
+            ),
+        )
+        .await;
+        berth(&world, "project create trials").await;
         berth(&world, "ha enable --mode lease --lease-time 20s --pool-wait 30s").await;
         let [first, last] = [200, 209].map(|last| outside_address(&world, last));
         berth(&world, &format!("address pool create outside --range {first}-{last}")).await;
@@ -202,6 +213,20 @@ impl Site {
         self.check_new_backups().await;
     }
 
+    async fn check_second_site(&self) {
+        let (far, file) = (self.scratch.join("far"), self.scratch.join("copied"));
+        for guest @ Guest { name, .. } in &self.guests {
+            let extract = format!("backup extract {} last-{name} {} --volume {name}", far.display(), file.display());
+            wait_until(&format!("the second site has {name}"), MORNING_TIMEOUT, async || {
+                let output = try_berth(&self.world, &extract).await;
+                if output.exit == Some(0) { Ok(()) } else { Err(output.err) }
+            })
+            .await;
+            guest.assert_records("the copy", &std::fs::read(&file).unwrap(), Timestamp::now());
+            std::fs::remove_file(&file).unwrap();
+        }
+    }
+
     /// Checks the last records, and that the deletion of everything leaves nothing.
     async fn close(&self) {
         let world = &self.world;
@@ -211,6 +236,14 @@ impl Site {
             berth(world, &format!("backup create last-{name} --vm {name}")).await;
         }
         self.check_new_backups().await;
+        self.check_second_site().await;
+        for kind in ["vm", "volume"] {
+            for object in berth_json(world, &format!("{kind} list -p trials")).await["items"].as_array().unwrap() {
+                let confirmation = if kind == "vm" { " --yes" } else { "" };
+                berth(world, &format!("{kind} delete {} -p trials{confirmation}", text(&object["metadata"]["name"])))
+                    .await;
+            }
+        }
         for kind in ["lb", "vm", "volume", "snapshot", "backup"] {
             for object in self.list(kind).await {
                 let confirmation = if ["lb", "volume"].contains(&kind) { "" } else { " --yes" };

@@ -2,6 +2,7 @@
 
 use berth_rng::Rng;
 use jiff::Timestamp;
+use serde_json::Value;
 
 use super::guests::Guest;
 use super::{Site, created_at, pause, text};
@@ -30,7 +31,7 @@ impl Site {
 
     /// None of this may interrupt the guest. `prefix` makes new names.
     async fn work_beside_guest(&self, name: &str, prefix: &str, rng: &mut Rng) {
-        let lines = match rng.within(0..14) {
+        let lines = match rng.within(0..17) {
             // It stays in the queue if the VM must share its host with another.
             0..3 => vec![format!("vm migrate {name} --wait-timeout 30s")],
             3..5 => vec![format!("backup create {prefix}-{name} --vm {name} {WAIT}")],
@@ -58,11 +59,28 @@ impl Site {
                 ]
             }
             12 => vec![format!("volume resize vm/{name} {}MiB", 64 + self.checked_backups.borrow().len() / 4)],
+            13 => vec!["backup restore-vms --all-vms --dry-run".into()],
+            14..16 => return self.start_from_backup(name, prefix).await,
             _ => vec![format!("vm update {name} --label seen-by={prefix}")],
         };
         for line in lines {
             self.attempt(&line).await;
         }
+    }
+
+    /// The copy has a project of its own, so that neither load balancers nor the checks of backups take it for the guest.
+    async fn start_from_backup(&self, guest: &str, name: &str) {
+        let Some(backup) = self.newest(guest, "backup").await else { return };
+        let backup = text(&backup["metadata"]["name"]);
+        self.attempt(&format!("backup restore {backup} --instant --to-project trials --name {name} {WAIT}")).await;
+        self.attempt(&format!("vm console {name} -p trials --until synced --timeout 1m")).await;
+        self.attempt(&format!("vm delete {name} -p trials --yes {WAIT}")).await;
+    }
+
+    async fn newest(&self, guest: &str, kind: &str) -> Option<Value> {
+        let is_good =
+            |backup: &Value| text(&backup["metadata"]["name"]).contains(guest) && backup["status"]["ready"] == true;
+        self.list(kind).await.into_iter().filter(is_good).max_by_key(created_at)
     }
 
     async fn interrupt(&self, guest: &Guest, rng: &mut Rng) {
@@ -106,12 +124,7 @@ impl Site {
     }
 
     async fn restore(&self, guest: &Guest, kind: &str) {
-        let mut backups = self.list(kind).await;
-        backups.retain(|backup| {
-            text(&backup["metadata"]["name"]).contains(guest.name) && backup["status"]["ready"] == true
-        });
-        let Some(backup) = backups.iter().max_by_key(|backup| created_at(backup)) else { return };
-
+        let Some(backup) = &self.newest(guest.name, kind).await else { return };
         // A guest that continued would number its records again, which the journal takes for a loss.
         let boot = if kind == "snapshot" { " --without-memory" } else { "" };
         let output =

@@ -14,7 +14,7 @@ const POOL: &str = "vault";
 
 pub(super) fn create_backup_pool() -> Body {
     let kind = PoolKind::BackupDirectory { path: "/srv/vault".into() };
-    let spec = PoolSpec { kind, overcommit_percent: 100, preallocates: false };
+    let spec = PoolSpec { kind, overcommit_percent: 100, preallocates: false, server: None };
     StorageCommand::CreatePool { pool: new_object(POOL), spec }.into()
 }
 

@@ -165,8 +165,16 @@ pub(super) fn random_operation(rng: &mut Rng, view: &Cluster, max_vms: usize) ->
 }
 
 pub(in crate::world) fn create_pool((name, kind): (&str, &str)) -> Operation {
-    let (name, kind, location) = (name.to_owned(), kind.to_owned(), format!("/mnt/{name}"));
-    Operation::Storage(StorageOperation::CreatePool(CreatePool { name, kind, location, ..CreatePool::default() }))
+    let (location, devices) =
+        if kind == "shared-lvm" { (String::new(), vec!["lun".into()]) } else { (format!("/mnt/{name}"), Vec::new()) };
+    let (name, kind) = (name.to_owned(), kind.to_owned());
+    Operation::Storage(StorageOperation::CreatePool(CreatePool {
+        name,
+        kind,
+        location,
+        devices,
+        ..CreatePool::default()
+    }))
 }
 
 /// Creates a volume that is empty or a copy, or deletes one to free its name.

@@ -48,11 +48,12 @@ impl World {
         let rng = &mut self.side_rng;
         let is_used = |pool: &&str| *pool == SHARED_POOLS[0] || setup.vms.iter().any(|(_, used)| used == pool);
         let is_missing = |name: &&str| state.pools().all(|pool| pool.meta.name.as_str() != *name);
-        let pools = SHARED_POOLS
-            .into_iter()
-            .filter(is_used)
-            .filter(is_missing)
-            .map(|pool| create_pool((pool, "shared-directory")));
+        let pools = SHARED_POOLS.into_iter().filter(is_used).filter(is_missing).map(|pool| {
+            create_pool((
+                pool,
+                if setup.equipment.has_lun && pool == SHARED_POOLS[0] { "shared-lvm" } else { "shared-directory" },
+            ))
+        });
         let operations = pools.chain([Operation::create_vm_image()]);
         let mut bodies: Vec<_> =
             operations.filter_map(|operation| admit_operation(state, &operation, rng.next_u128()).ok()).collect();

@@ -9,7 +9,7 @@ use berth_control::ports::CallError;
 use berth_model::host::{Host, StoragePool};
 use berth_model::storage::{
     BackupAction, BackupAnswer, BackupCheck, DiskListing, DiskSearch, FoundDisk, PoolCapabilities, PoolOnHost,
-    PoolProbe, ShareProof,
+    PoolProbe, ShareProof, VolumeGroup,
 };
 use berth_model::{Bytes, Name, Uid};
 
@@ -154,9 +154,16 @@ impl World {
             let reason = if is_unreachable { "has no marker" } else { ShareProof::MISMATCH };
             return PoolOnHost::Unavailable { reason: reason.into() };
         }
+        if probe.pool.kind.is_group() && !self.storage.group.is_created {
+            return PoolOnHost::Unavailable { reason: VolumeGroup::NOT_CREATED.into() };
+        }
         let space = StoragePool { capacity: Bytes::gib(1024), free: Bytes::gib(1024) };
         let capabilities = PoolCapabilities { direct_io: true, ..PoolCapabilities::default() };
-        PoolOnHost::Ready { space, capabilities, devices: Vec::new() }
+        PoolOnHost::Ready {
+            space,
+            capabilities,
+            devices: probe.pool.kind.luns().iter().map(|lun| (lun.clone(), space.capacity)).collect(),
+        }
     }
 
     fn find_damage(&self, check: &BackupCheck) -> BTreeMap<Uid, String> {
@@ -185,7 +192,8 @@ impl World {
                     pool: key.pool.clone(),
                     id: key.id,
                     device: None,
-                    is_standalone: false,
+                    is_standalone: pool.kind.is_group(),
+                    needed_backup: self.storage.unfilled.get(key).cloned(),
                     provenance: Some(provenance()),
                     owner: Some(owner),
                     tree: self.storage.trees.key_of(key).map(|tree| tree.id),

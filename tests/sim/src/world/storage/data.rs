@@ -72,7 +72,11 @@ impl World {
 
     /// A guest gets this file as a volume.
     pub(super) fn check_content(&mut self, volume: VolumeUid, file: &FileKey) {
-        let has_backup = self.storage.unfilled.get(file).is_none_or(|backup| self.storage.files.contains_key(backup));
+        let has_backup = self
+            .storage
+            .unfilled
+            .get(file)
+            .is_none_or(|backup| self.storage.files.contains_key(&FileKey::of_file(&backup.file, None)));
         let actual = self.storage.files.get(file).filter(|_| has_backup).map(|file| file.content);
         let expected = self.storage.expectations.volumes.get(&volume).map(|(content, _)| *content);
         if self.restored_at == 0 && (actual.is_none() || expected.is_some() && actual != expected) {

@@ -123,6 +123,7 @@ impl World {
 
     /// The daemon has died. What its tasks have written so far stays.
     pub(in crate::world) fn forget_tasks(&mut self, host: usize) {
+        self.storage.group.forget_tasks(host);
         for task in std::mem::take(&mut self.hosts[host].tasks).into_values() {
             if !task.copies.is_empty() {
                 self.checker.count_event(EventGroup::Storage, "copy interrupted");
@@ -139,6 +140,11 @@ impl World {
         let attempt = match &task.work {
             Work::Copy { vm, mode, copies } if running.is_empty() => self.start_copies(host, &task, *vm, *mode, copies),
             Work::Copy { vm, mode, copies } => self.end_copies(host, &task, (*vm, *mode), copies, &running),
+            Work::Group { pool, boot, work } => self.work_on_group((host, id), pool, boot, work),
+            Work::CopyPool(copy) if task.is_cancelled || !self.has_share(host, &copy.target.name) => {
+                failed("the copy is not mounted")
+            }
+            Work::CopyPool(_) if !self.are_faults_over && self.side_rng.chance(90) => Attempt::Continues(RETRY_DELAY),
             Work::Delete(location) => self.delete_file(host, location),
             Work::Merge(merge) if !task.is_cancelled && !self.has_vm(host, &task, merge.vm) => {
                 Attempt::Continues(RETRY_DELAY)
@@ -155,10 +161,12 @@ impl World {
                     Attempt::Ended(JobResult::Done)
                 }
             }
-            Work::SaveFirmware { .. } | Work::RemoveImages(_) | Work::Verify { .. } => Attempt::Ended(JobResult::Done),
+            Work::SaveFirmware { .. } | Work::RemoveImages(_) | Work::Verify { .. } | Work::CopyPool(_) => {
+                Attempt::Ended(JobResult::Done)
+            }
             Work::Stream { .. } if task.is_cancelled => failed("it was cancelled"),
             Work::Stream { disks, .. } => self.fill_disks(host, disks),
-            Work::Import { .. } | Work::Export(_) | Work::ReadFiles { .. } | Work::CopyPool(_) => {
+            Work::Import { .. } | Work::Export(_) | Work::ReadFiles { .. } => {
                 failed("there is no server and no client for that")
             }
         };
@@ -191,7 +199,7 @@ impl World {
         {
             let backup = self.storage.unfilled.remove(&file).expect("it was just found");
             self.checker.count_event(EventGroup::Storage, "disk filled from backup");
-            if self.restored_at == 0 && !self.storage.files.contains_key(&backup) {
+            if self.restored_at == 0 && !self.storage.files.contains_key(&FileKey::of(&backup, host)) {
                 self.checker.record_violation(NO_DATA_LOST, format_args!("{file:?} has lost its backup"));
             }
         }
@@ -242,6 +250,9 @@ impl World {
             self.checker.count_event(EventGroup::Storage, "task waits for VM");
             return Attempt::Continues(RETRY_DELAY);
         }
+        if !copies.iter().all(|copy| self.can_map(&copy.target)) {
+            return failed("its volume is retired");
+        }
         let mut running = Vec::new();
         for (copy, target) in copies.iter().zip(targets) {
             match self.read_source(host, vm, copy) {
@@ -259,7 +270,7 @@ impl World {
             }
             self.storage
                 .unfilled
-                .extend(source.clone().filter(|_| copy.options.is_instant).map(|backup| (target.clone(), backup)));
+                .extend(copy.source.clone().filter(|_| copy.options.is_instant).map(|backup| (target.clone(), backup)));
             self.check_only_writer(target, format_args!("task {} on host {host}", task.id));
             self.storage
                 .files
