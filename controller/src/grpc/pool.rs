@@ -9,7 +9,7 @@ use berth_control::{Answer, Error, ErrorKind};
 use berth_model::access::Right;
 use berth_model::host::{Host, Liveness};
 use berth_model::image::Sha256Digest;
-use berth_model::storage::{
+use berth_model::storage::{VolumeGroup, 
     BackupSchedule, ImageInPool, Pool, PoolKind, PoolOnHost, PoolServer, RbdPool, StorageClassSpec,
 };
 use berth_model::volume::IoLimits;
@@ -186,7 +186,7 @@ fn host_to_wire(view: &Cluster, pool: &Pool, host: &Host) -> v1::PoolHost {
                 Some(v1::PoolSpace { capacity_bytes: space.capacity.0, free_bytes: space.free.0, booked_bytes });
         }
         (Err(_), Some(PoolOnHost::Unavailable { reason })) if reason.contains(PoolOnHost::PREPARING) => {
-            wire.checked = !pool.group.failure.is_empty();
+            wire.checked = reason == VolumeGroup::NOT_CREATED && !pool.group.failure.is_empty();
             wire.reason.clone_from(if wire.checked { &pool.group.failure } else { reason });
         }
         (Err(_), Some(PoolOnHost::Unavailable { reason })) => wire.reason.clone_from(reason),

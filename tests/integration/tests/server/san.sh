@@ -35,7 +35,7 @@ mke2fs -q -E nodiscard $array 2M
 refused "offers $lun" berth pool create san --kind shared-lvm --device wwn-0x1 --portal 10.0.0.1,10.0.0.101 --target $target --wait-timeout 3m
 berth pool delete san
 refused wipefs berth pool create san --kind shared-lvm --device $lun --portal 10.0.0.1,10.0.0.101 --target $target --wait-timeout 3m
-berth pool show san | grep 'as iqn.2005-10.com.example:h2'
+wait_until sh -c 'berth pool show san | grep "as iqn.2005-10.com.example:h2"'
 wipefs --all /dev/disk/by-id/$lun
 targetcli /iscsi/$target/tpg1/acls create iqn.2005-10.com.example:h2
 wait_until is_ready san
@@ -141,6 +141,6 @@ volumes=$(volumes_in_group)
 berth volume delete v1
 wait_until sh -c 'berth pool show san | grep "deleted disks keep"'
 expect volumes "$volumes" "$(volumes_in_group)"
-berth host confirm-dead h2 --yes
+berth host confirm-dead h2 --yes-i-am-sure h2
 wait_until has_volumes $((volumes - 2))
 step done
