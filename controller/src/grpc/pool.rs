@@ -9,8 +9,8 @@ use berth_control::{Answer, Error, ErrorKind};
 use berth_model::access::Right;
 use berth_model::host::{Host, Liveness};
 use berth_model::image::Sha256Digest;
-use berth_model::storage::{VolumeGroup, 
-    BackupSchedule, ImageInPool, Pool, PoolKind, PoolOnHost, PoolServer, RbdPool, StorageClassSpec,
+use berth_model::storage::{
+    BackupSchedule, ImageInPool, Pool, PoolKind, PoolOnHost, PoolServer, RbdPool, StorageClassSpec, VolumeGroup,
 };
 use berth_model::volume::IoLimits;
 use berth_model::{Bytes, Meta, Millis, Name};

@@ -55,7 +55,7 @@ export function kindOf({ spec }: StoragePool): string {
 export function PoolBadge({ pool }: { pool: StoragePool }) {
   if (pool.health.startsWith("HEALTH_ERR")) return <Badge tone="bad">Ceph error</Badge>;
   if (pool.health.startsWith("HEALTH_WARN")) return <Badge tone="warn">Ceph warning</Badge>;
-if (pool.health && isLunKind(pool.spec?.kind)) return <Badge tone="warn">Needs attention</Badge>;
+  if (pool.health && isLunKind(pool.spec?.kind)) return <Badge tone="warn">Needs attention</Badge>;
   if (pool.copyFailure) return <Badge tone="warn">Copy fails</Badge>;
   if (pool.withheld) return <Badge tone="warn">Withheld</Badge>;
   if (pool.readyHosts > 0 && pool.missingImages.length > 0) return <Badge tone="warn">Lacks images</Badge>;
@@ -94,7 +94,10 @@ export function CreatePool({ onClose }: Closable) {
     key: "",
     access: "",
     copyOf: "",
-nfs: "", nfsOptions: "", portals: "", target: "",
+    nfs: "",
+    nfsOptions: "",
+    portals: "",
+    target: "",
   });
   const pools = useRead(PoolService.method.listPools, {}).data?.pools ?? [];
   const sources = pools.filter((pool) => holdsBackups(pool) && !pool.spec?.copy).map(({ meta }) => meta?.name ?? "");
@@ -103,8 +106,8 @@ nfs: "", nfsOptions: "", portals: "", target: "",
   const isThin = !hasLuns && !isBackupKind(values.kind);
   const hasFiles = values.kind === "directory" || values.kind === "shared-directory";
   const preallocate = hasFiles && values.preallocate;
-const canMount = values.kind.endsWith("-directory");
-const nfs = canMount ? values.nfs.trim() : "";
+  const canMount = values.kind.endsWith("-directory");
+  const nfs = canMount ? values.nfs.trim() : "";
   return (
     <ChangeForm
       title="Create a pool"
@@ -115,8 +118,14 @@ const nfs = canMount ? values.nfs.trim() : "";
         name: read.name(values.name),
         spec: {
           kind: values.kind,
-          ...(hasLuns ? { devices: read.list(read.text(values.devices)), portals: read.list(values.portals), target: values.target.trim() } : { location: nfs ? values.location.trim() : read.text(values.location) }),
-...(nfs && { nfs, nfsOptions: values.nfsOptions.trim() }),
+          ...(hasLuns
+            ? {
+                devices: read.list(read.text(values.devices)),
+                portals: read.list(values.portals),
+                target: values.target.trim(),
+              }
+            : { location: nfs ? values.location.trim() : read.text(values.location) }),
+          ...(nfs && { nfs, nfsOptions: values.nfsOptions.trim() }),
           ...(isS3 && { region: values.region.trim(), secret: read.text(values.secret) }),
           ...(isBackupKind(values.kind) && { key: values.key, access: values.access }),
           ...(isBackupKind(values.kind) && values.copyOf && { copy: { source: values.copyOf } }),
@@ -135,14 +144,30 @@ const nfs = canMount ? values.nfs.trim() : "";
         <NameField {...bind("name")} />
         <SelectField label="Kind" options={KINDS} {...bind("kind")} />
       </FieldRow>
-{canMount && (<FieldRow>
-<TextField label="NFS export" mono placeholder="10.0.0.9:/tank/vms" hint="Every host mounts it. Leave it empty if you mount the directory yourself." {...bind("nfs")} />
-<TextField label="NFS options" mono placeholder="vers=4.2" {...bind("nfsOptions")} />
-</FieldRow>)}
-{hasLuns && (<FieldRow>
-<TextField label="iSCSI portals" mono placeholder="10.0.1.9, 10.0.2.9" hint="Every host logs in. Leave it empty for Fibre Channel." {...bind("portals")} />
-<TextField label="iSCSI target" mono placeholder="iqn.2005-10.com.example:vms" {...bind("target")} />
-</FieldRow>)}
+      {canMount && (
+        <FieldRow>
+          <TextField
+            label="NFS export"
+            mono
+            placeholder="10.0.0.9:/tank/vms"
+            hint="Every host mounts it. Leave it empty if you mount the directory yourself."
+            {...bind("nfs")}
+          />
+          <TextField label="NFS options" mono placeholder="vers=4.2" {...bind("nfsOptions")} />
+        </FieldRow>
+      )}
+      {hasLuns && (
+        <FieldRow>
+          <TextField
+            label="iSCSI portals"
+            mono
+            placeholder="10.0.1.9, 10.0.2.9"
+            hint="Every host logs in. Leave it empty for Fibre Channel."
+            {...bind("portals")}
+          />
+          <TextField label="iSCSI target" mono placeholder="iqn.2005-10.com.example:vms" {...bind("target")} />
+        </FieldRow>
+      )}
       {hasLuns ? (
         <TextArea
           label="LUNs"
@@ -156,8 +181,8 @@ const nfs = canMount ? values.nfs.trim() : "";
           label={kind?.field ?? ""}
           mono
           required={!nfs}
-placeholder={nfs ? `/mnt/berth/${values.name}` : kind?.example}
-hint={nfs ? "Where the hosts mount it." : "It must exist. All hosts then check whether they can use it."}
+          placeholder={nfs ? `/mnt/berth/${values.name}` : kind?.example}
+          hint={nfs ? "Where the hosts mount it." : "It must exist. All hosts then check whether they can use it."}
           {...bind("location")}
         />
       )}
