@@ -2,6 +2,7 @@
 //!
 //! Only chunks with data in the backup or in the target are written, so a thin disk stays thin.
 
+use std::cell::RefCell;
 use std::sync::Mutex;
 
 use berth_model::Bytes;
@@ -10,7 +11,7 @@ use berth_model::image::Sha256Digest;
 use crate::damage::ChunkLoader;
 use crate::manifest::Layout;
 use crate::nbd::{ChunkStatus, Disk};
-use crate::repository::{load_manifest, lock};
+use crate::repository::{in_parallel_with, load_manifest, lock};
 use crate::{BackupError, BackupId, Control, Export, Repository, TargetContent};
 
 impl Repository {
@@ -43,26 +44,29 @@ impl Repository {
         let indexes: Vec<_> =
             (0..target.count()).filter(|index| status[*index].has_data || manifest.chunk(*index).is_some()).collect();
         let total = indexes.iter().map(|index| target.length(*index) as u64).sum();
-        let shared = Mutex::new((disk, 0));
+        let done = Mutex::new(0);
         let loader = ChunkLoader::new(self);
-        self.in_parallel(&indexes, control.cancel, |store, &index| {
+        let connect = || Ok((self.connect(control.cancel)?, RefCell::new(Disk::connect(export, None)?)));
+        in_parallel_with(&indexes, control.cancel, connect, |(store, disk), &index| {
             let data = match manifest.chunk(index) {
-                Some(digest) => loader.load(store, id.series, digest, manifest.layout.length(index))?,
+                Some(digest) => loader.load(&**store, id.series, digest, manifest.layout.length(index))?,
                 None => Vec::new(),
             };
             if loader.check().is_err() {
                 return Ok(());
             }
-            let (disk, done) = &mut *lock(&shared);
+            let mut disk = disk.borrow_mut();
             disk.write(target.offset(index), &data, status[index].has_data)?;
             if status[index].has_data && data.len() < target.length(index) {
                 disk.write_zeros(target.offset(index) + data.len() as u64, target.length(index) - data.len())?;
             }
+            let mut done = lock(&done);
             *done += target.length(index) as u64;
             (control.progress)(*done, total);
             Ok(())
         })?;
         loader.check()?;
-        lock(&shared).0.flush()
+        // QEMU flushes the writes of all connections.
+        disk.flush()
     }
 }

@@ -38,25 +38,32 @@ pub struct NbdServer {
 impl NbdServer {
     /// Returns when the server accepts clients. The socket's directory must be closed to other users.
     pub fn start(image_opts: &str, socket: &Path, access: Access<'_>) -> Result<Self, BackupError> {
-        let mut command = Command::new("qemu-nbd");
-        match access {
-            Access::ReadOnly { bitmap } => {
-                command.arg("--read-only").args(bitmap.map(|name| format!("--bitmap={name}")))
-            }
-            Access::ReadWrite => command.arg("--discard=unmap"),
+        let (required, preferred): (&[&str], _) = match access {
+            Access::ReadOnly { bitmap } => (&["--read-only"], bitmap.map(|name| format!("--bitmap={name}"))),
+            // Whole disks would displace the page cache, and each flush would stall all writes. Some file systems need it, though.
+            Access::ReadWrite => (&["--discard=unmap", "--shared=0"], Some("--cache=none".into())),
         };
+        let start = |option: Option<&str>| Self::start_with(image_opts, socket, required.iter().copied().chain(option));
+        match start(preferred.as_deref()) {
+            Err(_) if preferred.is_some() => start(None),
+            result => result,
+        }
+    }
+
+    fn start_with<'a>(
+        image_opts: &str,
+        socket: &Path,
+        options: impl Iterator<Item = &'a str>,
+    ) -> Result<Self, BackupError> {
+        let mut command = Command::new("qemu-nbd");
+        command.args(options);
         command.args(["--persistent", "--socket"]).arg(socket).args(["--image-opts", "--", image_opts]);
         command.env("LC_ALL", "C").stdin(Stdio::null()).stdout(Stdio::null());
         let _ = std::fs::remove_file(socket); // exists only after a crash
         let process = Process::start(&mut command, |command, _| command.spawn())
             .map_err(|error| BackupError::Disk(format!("cannot run qemu-nbd: {error}; install qemu-utils")))?;
         let server = Self { process, export: Export { socket: socket.to_owned(), name: String::new(), keeper: None } };
-        match (server.ready(), access) {
-            (Err(_), Access::ReadOnly { bitmap: Some(_) }) => {
-                Self::start(image_opts, socket, Access::ReadOnly { bitmap: None })
-            }
-            (result, _) => result,
-        }
+        server.ready()
     }
 
     fn ready(mut self) -> Result<Self, BackupError> {

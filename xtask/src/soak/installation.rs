@@ -44,7 +44,7 @@ pub(super) fn server_phases() -> Vec<Phase> {
         tests("templates on Debian 12", "templates_keep_their_word_on_server_12"),
         tests("migration", "guests_migrate_between_two_servers"),
         tests("failover", "hung_server_is_reset"),
-        tests("shared LVM", "two_servers_share_a_lun"),
+        tests("shared LVM", "two_servers_share_a_lun").with("BERTH_SERVER_SECONDS", 5400),
         tests("quick restores", "backups_are_read_under_systemd"),
         tests("outages", "two_servers_outlast_outages").with("BERTH_SERVER_SECONDS", 7200),
     ]

@@ -8,7 +8,6 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::timed;
 use crate::real::{HOST, IMAGE, RealCluster};
 use crate::report::{Better, Report, Series};
 
@@ -125,15 +124,11 @@ impl<'a> Subject<'a> {
         let top = self.top()?;
         self.cluster.berth("vm stop layers --force")?;
         for (name, load) in [
-            ("scattered", "-s 4k -S 1028k -d 32 -c 30000"),
+            ("scattered", "-s 4k -S 1028k -d 32 -c 60000"),
             ("single", "-s 4k -S 1028k -d 1 -c 5000"),
             ("sequential", "-s 1M -d 8 -c 600"),
         ] {
-            let read = |file: &str| {
-                timed(
-                    Command::new("qemu-img").args(["bench", "-t", "none", "-i", "native", file]).args(load.split(' ')),
-                )
-            };
+            let read = |file: &str| time_reads(file, load);
             read(&base)?;
             let ratios = (0..3 * rounds).map(|_| Ok(read(&base)? / read(&top)?)).collect::<Result<Series>>()?;
             report.progress(format_args!("{name} reads through {LAYERS} layers against one: {ratios:.2}"));
@@ -141,4 +136,15 @@ impl<'a> Subject<'a> {
         }
         (1..LAYERS).try_for_each(|layer| self.cluster.berth(&format!("snapshot delete layer-{layer} --yes")).map(drop))
     }
+}
+
+/// The seconds that `qemu-img` counts. Its own life would include the closing of each file, for which no guest waits.
+fn time_reads(file: &str, load: &str) -> Result<f64> {
+    let output =
+        Command::new("qemu-img").args(["bench", "-t", "none", "-i", "native", file]).args(load.split(' ')).output()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let seconds = text.lines().find_map(|line| line.strip_prefix("Run completed in ")?.strip_suffix(" seconds."));
+    Ok(seconds
+        .with_context(|| format!("qemu-img bench failed: {}", String::from_utf8_lossy(&output.stderr)))?
+        .parse()?)
 }

@@ -17,7 +17,6 @@ pub(super) async fn measure(cluster: &RealCluster, image: &str, rounds: u32, rep
     cluster.berth(&format!("pool create vault --kind backup-directory --path {}", vault.display()))?;
     let create = format!("vm create guest --image {image} --cpus 1 --memory 256MiB --performance standard");
     boot(cluster, &create).await?;
-    cluster.berth("vm stop guest")?;
     cluster.berth("backup create saved --vm guest")?;
     remove(cluster).await?;
     let mut times = Vec::new();
@@ -38,6 +37,7 @@ pub(super) async fn measure(cluster: &RealCluster, image: &str, rounds: u32, rep
 async fn boot(cluster: &RealCluster, command: &str) -> Result<f64> {
     let started = Instant::now();
     cluster.berth(command)?;
+    cluster.berth("vm start guest")?;
     let domain = cluster.lab().exec_in(HOST, &["virsh", "list", "--name"])?;
     let uid = domain.trim().strip_prefix("berth-").context("the VM does not run")?;
     wait_for_boot(&cluster.lab().member_dir(HOST)?.join("consoles").join(uid), started).await
