@@ -233,7 +233,7 @@ impl OpenBackup {
             let space = fstatvfs(&*file).map_err(|error| failure!("cannot read the free space: {error}"))?;
             require!(
                 space.blocks_available() * 100 > space.blocks() * PoolSpec::MIN_FREE_PERCENT,
-                "the built-in pool of the host has no room for it; download less at a time"
+                "the built-in pool of the host has no space for it; download less at a time"
             );
             require!(entry.silence() < MAX_SILENCE, "its client has gone");
             done += data.len() as u64;

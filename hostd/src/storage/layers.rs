@@ -97,7 +97,8 @@ pub(super) fn add_name(copy: &CopyTask, source: &Disk) -> Result<()> {
 }
 
 pub(super) fn provenance(copy: &CopyTask) -> Provenance {
-    let reason = if copy.is_snapshot { "the disk goes on in a new layer" } else { "it is a new layer on the snapshot" };
+    let reason =
+        if copy.is_snapshot { "the disk continues in a new layer" } else { "it is a new layer on the snapshot" };
     Provenance { method: CopyMethod::Layer, reason: reason.into() }
 }
 

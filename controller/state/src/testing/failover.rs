@@ -25,14 +25,7 @@ impl World {
     pub fn with_failover() -> Self {
         let mut world = Self::with_migrating_hosts();
         for number in 1..=3 {
-            let host = host_uid(number.into());
-            let mut pools = Vec::clone(&world.cluster.storage.pools_on_hosts[&host]);
-            for (_, state) in &mut pools {
-                if let PoolOnHost::Ready { capabilities, .. } = state {
-                    capabilities.direct_io = true;
-                }
-            }
-            world.apply_ok(StorageCommand::NotePools { host, pools }.into());
+            world.note_direct_io(number);
             world.report_keeper(number, KeeperStatus::Idle);
         }
         // Without a command, whose revision would change the frozen records that are made from this state.
@@ -44,6 +37,17 @@ impl World {
             ..FailoverSettings::default()
         }));
         world
+    }
+
+    pub fn note_direct_io(&mut self, number: u32) {
+        let host = host_uid(number.into());
+        let mut pools = Vec::clone(&self.cluster.storage.pools_on_hosts[&host]);
+        for (_, state) in &mut pools {
+            if let PoolOnHost::Ready { capabilities, .. } = state {
+                capabilities.direct_io = true;
+            }
+        }
+        self.apply_ok(StorageCommand::NotePools { host, pools }.into());
     }
 
     /// Creates VM number `number` with its boot disk in this pool. It runs on host number `host`.

@@ -2,14 +2,16 @@
 //!
 //! Each push does so from the last release, `./x soak release` from every one.
 
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use berth_integration::{Api, Cli, Programs, World, request, wait_until};
+use berth_integration::{Api, Cli, Programs, World, idle_image, request, wait_until};
 use berth_proto::v1;
 use serde_json::Value;
 
+use crate::storage::berth;
 use crate::{DOMAIN_CHANGE_TIMEOUT, uid};
 
 async fn cluster_version(cli: &Cli) -> u64 {
@@ -109,6 +111,10 @@ async fn released_cluster_is_upgraded_while_vms_run() {
         })
         .await;
         old.run_ok(&["snapshot", "create", "released", "--vm", "kept", "--freeze", "0"]).await;
+        let vault = world.lab().state_dir().join("vault");
+        std::fs::create_dir(&vault).unwrap();
+        old.run_ok(&["pool", "create", "vault", "--kind", "backup-directory", "--path", vault.to_str().unwrap()]).await;
+        old.run_ok(&["backup", "create", "saved", "--vm", "kept", "--freeze", "0"]).await;
     }
     let stop = Arc::new(AtomicBool::new(false));
     let load = tokio::spawn(write_continuously(world.apis(), Arc::clone(&stop)));
@@ -172,6 +178,22 @@ async fn released_cluster_is_upgraded_while_vms_run() {
     for host in ["h2", "h1"] {
         new.run_ok(&["vm", "migrate", "kept", "--to", host]).await;
         assert!(world.host(host).vm_domain(&vm).is_running());
+    }
+    if has_snapshot {
+        assert_released_copies_are_restored(&world).await;
+    }
+}
+
+/// The disk has layers by now. Its idle guest never writes to it.
+async fn assert_released_copies_are_restored(world: &World) {
+    let file = world.lab().state_dir().join("export.qcow2");
+    berth(world, "vm stop kept --force").await;
+    for (kind, name) in [("snapshot", "upgraded"), ("snapshot", "released"), ("backup", "saved")] {
+        berth(world, &format!("{kind} restore {name} --yes")).await;
+        berth(world, &format!("snapshot create from-{name} --vm kept")).await;
+        berth(world, &format!("snapshot export from-{name} {} --force", file.display())).await;
+        let comparison = Command::new("qemu-img").arg("compare").args([&file, &idle_image().path]).output().unwrap();
+        assert!(comparison.status.success(), "{name}: {comparison:?}");
     }
 }
 

@@ -1,3 +1,4 @@
+use berth_model::failover::{FenceProof, KeeperStatus, Protection};
 use berth_model::host::Liveness;
 use berth_model::storage::{JobResult, PoolSpec};
 use berth_model::testing::{host_uid, name, volume_uid};
@@ -39,9 +40,7 @@ fn take_turn(world: &mut World, failure: Option<&str>) -> GroupChange {
     change
 }
 
-/// With a volume whose job waits for the group.
-fn world() -> World {
-    let mut world = World::with_pools();
+fn add_array(world: &mut World) {
     let spec = PoolSpec {
         kind: PoolKind::SharedLvm { devices: vec!["lun-3".into()] },
         overcommit_percent: 100,
@@ -49,11 +48,17 @@ fn world() -> World {
         server: None,
     };
     world.apply_ok(StorageCommand::CreatePool { pool: new_object("array"), spec }.into());
-    take_turn(&mut world, None);
+    take_turn(world, None);
     for host in 1..=2 {
         world.set_release(host, "0.4.0");
         world.note_pools(host, POOL_CAPACITY);
     }
+}
+
+/// With a volume whose job waits for the group.
+fn world() -> World {
+    let mut world = World::with_pools();
+    add_array(&mut world);
     world.apply_ok(create_volume_in(1, "array", VolumeContent::Spec));
     world
 }
@@ -144,4 +149,27 @@ fn lun_that_is_refused_or_missing_leaves_the_pool() {
     assert!(pool(&world).group.failure.contains("typo"));
     take_turn(&mut world, None);
     assert_eq!(world.cluster.group_obstacle(pool(&world)), None);
+}
+
+#[test]
+fn merge_of_a_fenced_host_keeps_other_merges_out_until_its_death() {
+    let mut world = World::with_failover();
+    add_array(&mut world);
+    world.note_direct_io(1);
+    world.report_keeper(1, KeeperStatus::Idle);
+    let vm = world.add_protected_vm(1, Protection::On, "array", 1);
+    world.arm(1);
+    world.apply_ok(create_snapshot("s", SnapshotSource::Vm(vm), None));
+    world.finish_jobs(true);
+    world.apply_ok(delete_snapshot("s"));
+    let tree = world.cluster.trees_to_merge().next().unwrap();
+    world.apply_ok(merge_layers(tree));
+    assert!(!world.cluster.merges_without_guest(world.job("merge")));
+    let completion = world.begin_fence(1, FenceProof::Lease);
+    world.apply_ok(completion);
+    assert_eq!(world.current_vm(vm).assignment, None);
+    assert!(world.cluster.job_of_volume(VolumeUid(vm.0)).is_none(), "the VM may start elsewhere");
+    assert!(world.cluster.jobs_in_tree(tree).any(Job::is_merge));
+    world.apply_ok(Body::ConfirmDead { host: host_uid(1), expect: ANY });
+    assert!(!world.cluster.jobs_in_tree(tree).any(Job::is_merge));
 }
