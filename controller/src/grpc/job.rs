@@ -28,10 +28,21 @@ pub(super) fn to_wire(view: &Cluster, job: &Job) -> v1::Job {
     job_to_wire(job, view.host_of_job(job).and_then(|host| view.hosts.get(&host)).map(|host| &host.meta.name))
 }
 
-pub(super) async fn with_progress(context: &ServiceContext, view: &Cluster, job: &Job) -> v1::Job {
-    if let Some(pool) = view.awaited_group(job).filter(|_| job.is_running()) {
+/// What a job waits for before any host gets it.
+fn wait_in_state(view: &Cluster, job: &Job) -> Option<String> {
+    if let Some(pool) = view.awaited_group(job) {
         let cause = view.group_obstacle(pool).map(|cause| format!(": {cause}")).unwrap_or_default();
-        let phase = format!("waiting for volumes in pool {}{cause}", pool.meta.name);
+        return Some(format!("waiting for volumes in pool {}{cause}", pool.meta.name));
+    }
+    if job.is_stream() && view.host_of_job(job).is_none() {
+        return Some("waiting for a host for its VM; if its disks are lost, cancel this job and restore again".into());
+    }
+    let obstacle = view.merge_obstacle(job.deleted_file()?.tree()?)?;
+    Some(format!("waiting for the merge of an unused layer: {obstacle}"))
+}
+
+pub(super) async fn with_progress(context: &ServiceContext, view: &Cluster, job: &Job) -> v1::Job {
+    if let Some(phase) = wait_in_state(view, job).filter(|_| job.is_running()) {
         return v1::Job { progress: Some(v1::JobProgress { phase, ..Default::default() }), ..to_wire(view, job) };
     }
     let progress = match view.host_of_job(job).and_then(|host| view.hosts.get(&host)).filter(|_| job.is_running()) {

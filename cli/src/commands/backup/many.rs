@@ -41,7 +41,9 @@ pub(super) async fn restore(mut session: Session<'_>, args: RestoreVms) -> Resul
         return Ok(());
     }
     let message = format!("{failures} of {} cannot be restored", counted(plan.items.len(), "VM"));
-    Err(Failure::failed(message).code("BE-6040").hint("remove the causes, and repeat the command"))
+    Err(Failure::failed(message)
+        .code("BE-6040")
+        .hint("--keep-volumes attaches volumes that still exist; remove other causes, and repeat the command"))
 }
 
 async fn fetch_plan(session: &mut Session<'_>, args: &RestoreVms) -> Result<RestorePlanView, Failure> {

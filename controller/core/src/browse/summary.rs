@@ -15,6 +15,7 @@ use super::Index;
 use super::hosts::{Bookings, HostRow};
 use super::vms::{PhaseCounts, VmProblem};
 use crate::reader::Reader;
+use crate::storage::OF_WRITER;
 use crate::{guest_cluster, status};
 
 /// Objects that are named for each reason.
@@ -277,7 +278,13 @@ pub(crate) fn of_pools(view: &Cluster) -> (Vec<Finding>, Vec<Finding>) {
         // Other pools need not exist on every host.
         unavailable.extend(alive().filter(|_| kind.is_shared()).find_map(|host| {
             let PoolOnHost::Unavailable { reason } = view.pool_on_host(pool, host.uid())? else { return None };
-            Some(Finding::in_cluster(&pool.meta, format!("host {}: {reason}", host.meta.name)))
+            // A host that was not asked has the reason of the one that was.
+            let cause = if reason.starts_with(OF_WRITER) {
+                reason.clone()
+            } else {
+                format!("host {}: {reason}", host.meta.name)
+            };
+            Some(Finding::in_cluster(&pool.meta, cause))
         }));
         // LUNs are handed out whole, so using all of them endangers none.
         full.extend(alive().filter(|_| !matches!(kind, PoolKind::Block { .. })).find_map(|host| {

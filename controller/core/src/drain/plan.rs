@@ -2,14 +2,16 @@
 
 use berth_model::host::Host;
 use berth_model::mobility::{DrainPlan, Evacuation, PlannedEvacuation};
+use berth_model::storage::{Job, JobResult};
 use berth_model::vm::Vm;
-use berth_model::{HostUid, Millis, Uid};
+use berth_model::{HostUid, Millis, Uid, VolumeUid};
 use berth_planner::PlannerIndex;
 use berth_planner::migration::{DurationEstimator, MovePlanner, must_follow};
 use berth_state::apply::apply;
 use berth_state::budgets::BudgetTally;
 use berth_state::claims::{Operation, Owner, Verdict, decide};
 use berth_state::drains::{DEFAULT_DEADLINE, DrainCommand, new_entry};
+use berth_state::storage::StorageCommand;
 use berth_state::{Body, Cluster, Precondition};
 
 use super::choice::{self, Choice};
@@ -64,7 +66,8 @@ pub fn plan(current: &Cluster, host: &Host, voters: &[Voter]) -> DrainPlan {
     }
     let mut warnings: Vec<String> = majority_warning(view, host, voters).into_iter().collect();
     warnings.extend(stopped_vms_warning(host, &staying));
-    warnings.extend(current.jobs_on_host(host.uid()).filter_map(|claim| {
+    let fills = fills_on(current, host).map(|job| current.claim_of_job(job));
+    warnings.extend(current.jobs_on_host(host.uid()).chain(fills).filter_map(|claim| {
         let Owner::Job(job) = claim.owner else { return None };
         let effect = match decide(claim.operation, Operation::Drain) {
             Verdict::TakeOver => "gives way, and its schedule repeats it",
@@ -88,8 +91,19 @@ fn after_start(current: &Cluster, host: &Host) -> Cluster {
         Owner::Job(job) => assumed_end(job),
         Owner::Migration(_) | Owner::Host(_) | Owner::Vm(_) => None,
     }));
+    commands.extend(
+        fills_on(current, host).map(|job| {
+            StorageCommand::FinishJob { job: job.meta.uid, host: host.uid(), result: JobResult::Done }.into()
+        }),
+    );
     apply(&mut view, &build_leader_batch(commands, current.last_entry_time));
     view
+}
+
+/// They follow their VMs, and so are no jobs of the host.
+fn fills_on<'a>(view: &'a Cluster, host: &Host) -> impl Iterator<Item = &'a Job> {
+    let jobs = view.vms_that_need(host.uid()).filter_map(|vm| view.job_of_volume(VolumeUid(vm.meta.uid)));
+    jobs.map(AsRef::as_ref).filter(|job| job.is_stream())
 }
 
 fn planned_move(view: &Cluster, vm: &Vm, target: Option<HostUid>) -> PlannedEvacuation {

@@ -94,7 +94,7 @@ kinds! {
         "Mend what Ceph reports.";
     PoolIncomplete: Warning, "pool", 60, "runbooks/BerthPoolIncomplete", "pool {} lacks images that its disks need",
         "Check its free space, and that a living host has these images.";
-    BackupOverdue: Warning, "pool", 60, "runbooks/BerthBackupOverdue", "backups to pool {} are overdue",
+    BackupOverdue: Warning, "pool", 60, "runbooks/BerthBackupOverdue", "a schedule of pool {} is overdue",
         "Look at the failed jobs, and at what the VMs wait for.";
     CephFails: Critical, "ceph", 5, "runbooks/BerthCephFails", "Ceph fails",
         "Bring its hosts back, and mend what it reports.";

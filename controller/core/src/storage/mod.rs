@@ -13,7 +13,7 @@ mod text;
 pub(crate) use damage::{DamageCheck, backups_to_check};
 pub use export::{Export, ExportError};
 pub(crate) use images::{FetchError, ImageFetch, MissingImages, needs_clean_up, removable_images};
-pub(crate) use probes::{OF_LEADER, ProbeRound, limit_pool_state};
+pub(crate) use probes::{OF_LEADER, OF_WRITER, ProbeRound, limit_pool_state};
 pub use requests::{UploadStage, UsableClass, forgotten_job, upload_stage, usable_classes};
 pub(crate) use requests::{assumed_end, take_over_for};
 pub(crate) use search::{disk_adoptions, disk_searches, moved_orphans};

@@ -18,7 +18,7 @@ use super::text::limit_text;
 /// Hosts that are asked to write, one after the other, before a pool counts as unavailable in a round.
 const MAX_WRITERS: usize = 4;
 /// Begins the reason of a host that was not asked, because no writer has succeeded.
-const OF_WRITER: &str = "on host ";
+pub(crate) const OF_WRITER: &str = "on host ";
 const NO_WRITER: &str =
     "no host that is known to have the directory answers; if they are dead, run 'berth host confirm-dead' for each";
 const UNKNOWN_KIND: &str = "its daemon is of release 0.2, or has not reached libvirt yet";

@@ -11,6 +11,7 @@ berth vm create origin --image tiny --cpus 1 --memory 128MiB --performance stand
 berth vm stop origin --force
 berth backup create whole --vm origin --pool backups
 berth backup restore whole --name again --instant
+wait_until sh -c 'berth vm list | grep "again .*Running"'
 check_is_confined again
 wait_until sh -c '! ls /var/lib/berth/volumes/*.unfilled'
 guest_prints again login:

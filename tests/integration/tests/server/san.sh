@@ -39,7 +39,7 @@ wait_until sh -c 'berth pool show san | grep "as iqn.2005-10.com.example:h2"'
 wipefs --all /dev/disk/by-id/$lun
 targetcli /iscsi/$target/tpg1/acls create iqn.2005-10.com.example:h2
 wait_until is_ready san
-expect paths 2 "$(on 2 'multipath -l' | grep -c ' sd')"
+wait_until on 2 'multipath -l | grep -c " sd" | grep -x 2'
 berth export > cluster.yaml
 expect 'changes by an export' '' "$(berth apply -f cluster.yaml | sed /^unchanged/d)"
 

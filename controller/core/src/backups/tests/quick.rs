@@ -56,6 +56,16 @@ fn stream_follows_its_vm_and_holds_disks_and_backup() {
 }
 
 #[test]
+fn plan_of_a_drain_expects_the_end_of_a_stream() {
+    let (mut world, vm, stream) = world_with_stream();
+    world.assign(vm, host_uid(2), world.free_threads(vm, host_uid(2)), 0);
+    world.report_running(2, vm);
+    let plan = crate::drain::plan(&world.cluster, &world.cluster.hosts[&host_uid(2)], &[]);
+    assert!(!plan.vms[0].reason.contains("must end first"), "{plan:?}");
+    assert!(plan.warnings.iter().any(|warning| warning.contains(&stream.description)), "{plan:?}");
+}
+
+#[test]
 fn cancelled_stream_takes_only_a_stopped_vm_and_leaves_no_half_disk() {
     let (mut world, vm, stream) = world_with_stream();
     let cancel = || StorageCommand::CancelJob { job: stream.meta.uid }.into();

@@ -37,8 +37,11 @@ pub(super) fn check_saving(cluster: &Cluster, job: &Job, source: SnapshotSource)
 /// The host compares the hardware in full when the VM starts. This finds what is likely, before any data is replaced.
 pub(super) fn check_restoring(cluster: &Cluster, snapshot: &Snapshot) -> Result<(), Rejection> {
     let name = &snapshot.meta.name;
-    let cannot =
-        |reason: &str| refused(format!("the memory of {name} cannot be restored: {reason}; restore only the disks"));
+    let cannot = |reason: &str| {
+        refused(format!(
+            "the memory of {name} cannot be restored: {reason}; restore only the disks, with --without-memory"
+        ))
+    };
     let saved = snapshot.vm.as_ref().filter(|vm| vm.has_memory).ok_or_else(|| cannot("it has none"))?;
     let vm = cluster.vms.get(&saved.uid).ok_or_else(|| cannot("its VM is gone"))?;
     let host = cluster.host_of(vm).ok_or_else(|| cannot("its VM has no host"))?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_model::host::Liveness;
 use berth_model::storage::{Job, JobAction, JobResult, PoolKind, VolumeRole};
 use berth_model::vm::{DomainState, RunStrategy, StopReason, Vm};
 use berth_model::volume::Volume;
@@ -157,6 +158,16 @@ pub(super) fn restore(
                 disk.name
             ))
         })?;
+        // This comes first, because the old placement on that host would be named instead.
+        if let Some(host) = disk.file.host.and_then(|host| cluster.hosts.get(&host))
+            && host.liveness == Liveness::Lost
+            && cluster.has_layers()
+        {
+            return Err(refused(format!(
+                "host {} sends no heartbeats, and only it has snapshot {name}",
+                host.meta.name
+            )));
+        }
         // Whatever still writes on that host has only the old file.
         if scope.replaces_lost && cluster.is_volume_lost(&volume) {
             volume.to_mut().host = None;

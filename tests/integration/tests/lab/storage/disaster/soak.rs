@@ -35,8 +35,12 @@ async fn start_s3(world: &World, dir: &Path) -> (Child, String) {
     wait_until("the bucket takes objects", TIMEOUT, async || {
         let run =
             |rest: String| world.lab().exec_in("c1", &format!("{CURL} -X PUT {rest}").split(' ').collect::<Vec<_>>());
-        // The second server has the bucket already.
-        drop(run(format!("-H x-amz-bucket-object-lock-enabled:true {url}")));
+        // The second server has the bucket already. An upload would create one that cannot be locked.
+        if let Err(error) = run(format!("-H x-amz-bucket-object-lock-enabled:true {url}"))
+            && !error.to_string().contains("error: 409")
+        {
+            return Err(error.to_string());
+        }
         // A new server stalls one of its first uploads for many seconds.
         run(format!("-H content-type:text/plain -d ready {url}/ready[1-50]")).map_err(|error| error.to_string())
     })
