@@ -1,7 +1,7 @@
 // The life of one real guest, from the upload of its image to its deletion, with nothing but the console.
 // Each test continues where the one before has ended.
 import { execFileSync } from "node:child_process";
-import { mkdirSync, mkdtempSync, rmSync, statSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
 
 import type { Browser, Page } from "playwright-core";
@@ -313,6 +313,30 @@ test("a scheduled backup brings a deleted VM back", async () => {
     .getByText(/shop.* is restored/)
     .first()
     .waitFor();
+  await visit(page, "/vms/default/shop");
+  await logInToGuest();
+  await type("cat /data/note", /kept-2[^#]*#$/);
+});
+
+test("one file comes from the backup, and the VM starts from it at once", async () => {
+  const dialog = page.getByRole("dialog");
+  await deleteShownVm(page, "shop");
+  await expect.poll(() => lab.berth("vm", "list", "-o", "json"), SLOW).not.toContain("shop");
+  await visit(page, "/backups");
+  await button(page.getByRole("row", { name: /shop.*Ready/ }), "Actions").click();
+  await page.getByRole("menuitem", { name: "Browse its files" }).click();
+  await dialog.getByRole("row", { name: /ext\d/ }).first().getByRole("button").click();
+  const download = page.waitForEvent("download");
+  await button(dialog, "note").click();
+  expect(readFileSync(await (await download).path(), "utf8")).toBe("kept-2\n");
+  await page.keyboard.press("Escape");
+
+  await visit(page, "/backups");
+  await button(page, "Restore VMs…").click();
+  await dialog.getByLabel("Attach volumes that still exist").check();
+  await dialog.getByLabel("Start each at once").check();
+  await dialog.getByRole("row", { name: /shop.* h\d/ }).waitFor();
+  await confirm(page, "Restore 1 VM");
   await visit(page, "/vms/default/shop");
   await logInToGuest();
   await type("cat /data/note", /kept-2[^#]*#$/);
