@@ -14,10 +14,16 @@ pub struct Settings {
     pub receivers: BTreeMap<Name, Receiver>,
     pub silences: Vec<Silence>,
     pub single_sign_on: Option<SingleSignOn>,
+    /// None: the default.
+    pub audit_retention: Option<Millis>,
 }
 
 impl Settings {
     pub const NAME: &str = "settings";
+    pub const DEFAULT_AUDIT_RETENTION: Millis = Millis::seconds(365 * 86_400);
+    /// With less, an administrator could soon hide what they have done.
+    pub const AUDIT_RETENTIONS: std::ops::RangeInclusive<Millis> =
+        Millis::seconds(30 * 86_400)..=Millis::seconds(3660 * 86_400);
 }
 
 /// A webhook, or some people behind a mail server.

@@ -217,6 +217,8 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
                 Program::Release("berth-sim"),
                 &format!("rollout --seed {seed}"),
             );
+            let years =
+                Phase::new("three years at a site", Program::Release("berth-sim"), &format!("years --seed {seed}"));
             let guest_clusters = Phase::new(
                 "guest clusters with every fault at every step",
                 Program::Release("berth-sim"),
@@ -231,7 +233,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
                         &format!("histories --first {first} --histories {count}"),
                     )
                 })
-                .chain([migrations, failovers, sites, guest_clusters, rollout])
+                .chain([migrations, failovers, sites, guest_clusters, years, rollout])
                 .collect()
         }
         Part::Properties => vec![
@@ -465,6 +467,7 @@ mod tests {
                 "10007 histories of failover",
                 "2002 histories of a site",
                 "guest clusters with every fault at every step",
+                "three years at a site",
                 "a rollout over 1,000 hosts",
             ]
         );

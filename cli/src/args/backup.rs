@@ -213,6 +213,12 @@ pub(crate) struct ScheduleRules {
     /// Keep the newest {kind} of so many years
     #[arg(long, value_name = "COUNT")]
     pub(crate) keep_yearly: Option<u32>,
+    /// Delete all {kinds} of a VM this long after the VM was deleted: 90d [default: never]
+    #[arg(long, value_name = "SPAN")]
+    pub(crate) keep_deleted: Option<Interval>,
+    /// Never delete the {kinds} of deleted VMs
+    #[arg(long, conflicts_with = "keep_deleted")]
+    pub(crate) keep_deleted_forever: bool,
 }
 
 #[derive(Args, Debug, Default)]

@@ -1,5 +1,6 @@
 //! Arguments of `berth history` and `berth audit`.
 
+use berth_view::spec::Interval;
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
@@ -117,6 +118,15 @@ pub(crate) enum AuditVerb {
         /// Only changes after this revision
         #[arg(long, value_name = "REVISION")]
         since: Option<u64>,
+        /// Only changes by accounts, which are kept for longer
+        #[arg(long)]
+        by_accounts: bool,
+    },
+    /// Show or set how long the changes by accounts are kept
+    Settings {
+        /// From 30d to 3660d; a shorter one deletes what is older [default: 365d]
+        #[arg(long, value_name = "SPAN")]
+        retention: Option<Interval>,
     },
 }
 
@@ -125,6 +135,15 @@ pub(crate) struct ChangeArgs {
     /// Only changes after this revision
     #[arg(long, value_name = "REVISION")]
     pub(crate) since: Option<u64>,
+    /// Only changes up to this revision
+    #[arg(long, value_name = "REVISION")]
+    pub(crate) until: Option<u64>,
+    /// Only changes that are older than this: 90d
+    #[arg(long, value_name = "SPAN")]
+    pub(crate) older_than: Option<Interval>,
+    /// Only changes by accounts, which are kept for longer
+    #[arg(long)]
+    pub(crate) by_accounts: bool,
     /// Only changes by this actor, such as `ada` or `operator/ada`
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub(crate) actor: String,

@@ -84,7 +84,13 @@ pub(crate) struct Restore {
 pub(crate) enum SharedVerb {
     /// List {kinds} with their sources and sizes
     #[command(alias = "ls")]
-    List(ListArgs),
+    List {
+        #[command(flatten)]
+        args: ListArgs,
+        /// Only those of the VM that had this name
+        #[arg(long, value_name = "NAME")]
+        vm: Option<String>,
+    },
     /// Show {a_kind} with its disks, and how consistent their data is
     Show {
         /// Name of the {kind}

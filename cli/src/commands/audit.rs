@@ -1,10 +1,13 @@
 //! `berth audit`.
 
 use berth_proto::v1;
-use berth_view::{AccessView, ChainView, ChangeView};
+use berth_view::spec::Interval;
+use berth_view::{AccessView, AuditSettingsView, ChainView, ChangeView};
 
-use super::Session;
 use super::history::{self, service_client};
+use super::machine_details::require_if;
+use super::request::{plain_write, send};
+use super::{Session, receiver};
 use crate::args::history::AuditVerb;
 use crate::client::RequestKind;
 use crate::exit::ExitStatus;
@@ -19,8 +22,23 @@ pub(super) async fn run(session: Session<'_>, verb: AuditVerb) -> Result<ExitSta
         AuditVerb::List(changes) => history::list(session, changes).await,
         AuditVerb::Verify { since } => verify(session, since).await,
         AuditVerb::Accesses { limit } => list_accesses(session, limit).await,
-        AuditVerb::Export { since } => export(session, since).await,
+        AuditVerb::Export { since, by_accounts } => export(session, since, by_accounts).await,
+        AuditVerb::Settings { retention } => settings(session, retention).await,
     }
+}
+
+async fn settings(mut session: Session<'_>, retention: Option<Interval>) -> Result<ExitStatus, Failure> {
+    let answer = match retention {
+        Some(retention) => {
+            let (write, kind) = plain_write(None, "berth audit settings".into());
+            let request = v1::ConfigureAuditRequest { write, retention_ms: retention.0, confirmation: String::new() };
+            send!(session, &kind, receiver::service_client, configure_audit, request)?
+        }
+        None => receiver::settings(&mut session).await?,
+    };
+    let view = AuditSettingsView::from(answer);
+    session.print(&view, |_| render::history::audit_settings(&view))?;
+    Ok(ExitStatus::Ok)
 }
 
 async fn request_verification(
@@ -75,7 +93,8 @@ async fn list_accesses(mut session: Session<'_>, limit: u32) -> Result<ExitStatu
 }
 
 /// Pages are read newest first but printed oldest first, so all of them are kept in memory until the oldest has arrived.
-async fn export(mut session: Session<'_>, since: Option<u64>) -> Result<ExitStatus, Failure> {
+async fn export(mut session: Session<'_>, since: Option<u64>, by_accounts: bool) -> Result<ExitStatus, Failure> {
+    require_if(&mut session, by_accounts, "--by-accounts").await?;
     let mut pages = Vec::new();
     let mut until = None;
     loop {
@@ -84,6 +103,7 @@ async fn export(mut session: Session<'_>, since: Option<u64>) -> Result<ExitStat
             since_revision: since,
             until_revision: until,
             limit: PAGE_SIZE,
+            by_accounts,
             ..v1::ListHistoryRequest::default()
         };
         let call = |channel, request| async move { service_client(channel).list_history(request).await };

@@ -1,10 +1,14 @@
 //! `berth history`, and `berth vm show --revision`.
 
+use std::time::SystemTime;
+
 use crate::client::Channel;
+use crate::duration::to_millis;
 use berth_proto::v1;
 use berth_proto::v1::get_at_revision_response::Object;
 use berth_proto::v1::history_service_client::HistoryServiceClient;
 use berth_view::failover::FailoverSettingsView;
+use berth_view::spec::Interval;
 use berth_view::{
     AccountView, AuthorityView, ChangeView, HistoryView, HostView, ImageView, InstanceTypeView, JobView, NetworkView,
     PoolView, PreferenceView, ProjectView, RoleView, SecretView, SnapshotView, StorageClassView, TokenView, VmView,
@@ -49,16 +53,20 @@ pub(super) async fn list(session: Session<'_>, changes: ChangeArgs) -> Result<Ex
 }
 
 pub(super) async fn list_of_kind(
-    session: Session<'_>,
+    mut session: Session<'_>,
     kind: v1::ObjectKind,
     changes: ChangeArgs,
 ) -> Result<ExitStatus, Failure> {
-    let ChangeArgs { since, actor, limit } = changes;
+    let ChangeArgs { since, until, older_than, by_accounts, actor, limit } = changes;
+    super::machine_details::require_if(&mut session, by_accounts || older_than.is_some(), "this filter").await?;
     let consistency = session.consistency();
     let request = v1::ListHistoryRequest {
         consistency,
         kind: kind.into(),
         since_revision: since,
+        until_revision: until,
+        by_accounts,
+        before_ms: older_than.map(time_before),
         actor,
         limit,
         ..v1::ListHistoryRequest::default()
@@ -248,4 +256,9 @@ pub(super) async fn show_at_revision(
         }
     }
     Ok(ExitStatus::Ok)
+}
+
+/// In milliseconds since 1970, by the clock of this machine.
+pub(super) fn time_before(age: Interval) -> u64 {
+    to_millis(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()).saturating_sub(age.0)
 }

@@ -62,6 +62,7 @@ pub(crate) fn schedules(schedules: &[ScheduleView<'_>], style: Style) -> String 
         ];
         let rules: Vec<_> =
             rules.iter().filter(|(count, _)| *count > 0).map(|(count, rule)| format!("{count} {rule}")).collect();
+        let of_deleted = spec.keep_deleted.map(|span| format!("; {span} after deletion")).unwrap_or_default();
         table.add_row([
             Cell::plain(*pool),
             Cell::plain(&spec.name),
@@ -70,7 +71,7 @@ pub(crate) fn schedules(schedules: &[ScheduleView<'_>], style: Style) -> String 
                 spec.time_zone.as_ref().map_or_else(|| spec.at.to_string(), |zone| format!("{} in {zone}", spec.at)),
             ),
             Cell::plain(vms.as_deref().unwrap_or("-")),
-            Cell::plain(if rules.is_empty() { "all".into() } else { rules.join(", ") }),
+            Cell::plain(if rules.is_empty() { "all".into() } else { rules.join(", ") } + &of_deleted),
             Cell::plain(spec.verify_every.map_or_else(|| "-".into(), String::from)),
             Cell::plain(if spec.cluster_state { state_saved_at.unwrap_or("never") } else { "-" }),
         ]);

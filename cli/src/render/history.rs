@@ -1,7 +1,7 @@
 //! Changes as text.
 
 use berth_text::terminal::single_line;
-use berth_view::{AccessView, ChainView, ChangeView, HistoryView};
+use berth_view::{AccessView, AuditSettingsView, ChainView, ChangeView, HistoryView};
 
 use super::table::{Cell, Table};
 use super::{Style, text_or_dash};
@@ -76,4 +76,10 @@ pub(crate) fn accesses(accesses: &[AccessView], style: Style) -> String {
         ]);
     }
     table.render(style.colour)
+}
+
+pub(crate) fn audit_settings(settings: &AuditSettingsView) -> String {
+    let AuditSettingsView { retention, begins_at, used_percent, .. } = settings;
+    let oldest = begins_at.map_or_else(|| "-".to_owned(), |time| time.to_string());
+    format!("Retention:   {retention}\nOldest:      {oldest}\nSpace used:  {used_percent} %\n")
 }

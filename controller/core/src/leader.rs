@@ -104,4 +104,6 @@ pub fn update_duties(port: Arc<dyn UpdatePort>) -> [AnyDuty; 2] {
 #[cfg(test)]
 pub(crate) use streams::tests::TestLink;
 #[cfg(test)]
+mod growth_tests;
+#[cfg(test)]
 mod tests;

@@ -4,14 +4,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
+use berth_model::host::Host;
 use berth_model::{Actor, ClusterId, HostUid, Millis, Revision, Timestamp};
 use berth_planner::{Budget, PlannerIndex, QueuePosition};
+use berth_state::table::Table;
 use berth_state::{Batch, Body, Cluster, Command, PlanningBasis};
 use ipnet::IpNet;
 
 use crate::liveness::{HeartbeatTable, TimeScale};
 use crate::network::NeededAddresses;
+
+type Hosts = Table<HostUid, Arc<Host>>;
 
 /// How often the leader checks heartbeats, and plans even if nothing has changed.
 pub const RECONCILE_INTERVAL: Millis = Millis(1000);
@@ -35,6 +40,8 @@ pub struct Reconciler {
     cluster: ClusterId,
     management_subnets: Vec<IpNet>,
     controllers: Vec<IpAddr>,
+    /// With the hosts from which they were computed; none if the controllers have changed since.
+    reserved_subnets: Option<(Hosts, BTreeSet<IpNet>)>,
     heartbeats: HeartbeatTable,
     planning: PlacementRound,
 }
@@ -47,6 +54,7 @@ impl Reconciler {
             cluster,
             management_subnets: management,
             controllers: Vec::new(),
+            reserved_subnets: None,
             heartbeats: HeartbeatTable::new(now),
             planning: PlacementRound::default(),
         }
@@ -54,6 +62,7 @@ impl Reconciler {
 
     /// The IP addresses of the controllers, which subnets that apply chooses must not contain.
     pub fn set_controllers(&mut self, controllers: Vec<IpAddr>) {
+        self.reserved_subnets.take_if(|_| self.controllers != controllers);
         self.controllers = controllers;
     }
 
@@ -79,15 +88,25 @@ impl Reconciler {
                 self.heartbeats.record(host, last_heartbeats);
             }
             bodies.extend(self.heartbeats.liveness_changes(view, now));
-            let needed = NeededAddresses::all(view, &self.controllers);
-            let reserved: BTreeSet<IpNet> =
-                self.management_subnets.iter().copied().chain(needed.among_automatic_subnets()).collect();
+            let reserved = self.subnets_to_reserve(view);
             if !view.reserved_subnets.iter().eq(&reserved) {
                 bodies.push(Body::ReserveSubnets { subnets: reserved.into_iter().collect() });
             }
         }
         bodies.extend(self.planning.plan(view, is_tick));
         bodies
+    }
+
+    fn subnets_to_reserve(&mut self, view: &Cluster) -> BTreeSet<IpNet> {
+        let subnets = match self.reserved_subnets.take() {
+            Some((seen, subnets)) if !view.hosts.differs_in(&seen, |host| (&host.address, &host.conditions)) => subnets,
+            _ => {
+                let needed = NeededAddresses::all(view, &self.controllers);
+                self.management_subnets.iter().copied().chain(needed.among_automatic_subnets()).collect()
+            }
+        };
+        self.reserved_subnets = Some((view.hosts.clone(), subnets.clone()));
+        subnets
     }
 
     /// Some commands of the last step may not have been committed: everything is decided again at the next check.

@@ -62,7 +62,7 @@ write_requests! {
     v1::CreateLoginLinkRequest, v1::EndSessionRequest,
     v1::SetPasswordRequest, v1::AddPasskeyRequest, v1::RemoveLoginRequest, v1::SetNotesRequest,
     v1::PutSilenceRequest, v1::DeleteSilenceRequest, v1::PutReceiverRequest, v1::DeleteReceiverRequest,
-    v1::ConfigureSingleSignOnRequest,
+    v1::ConfigureSingleSignOnRequest, v1::ConfigureAuditRequest,
     v1::PutNetworkObjectRequest, v1::DeleteNetworkObjectRequest, v1::AllowAddressRequest,
 }
 

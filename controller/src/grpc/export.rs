@@ -67,7 +67,7 @@ async fn open(
     reader.authorise_in_project(Right::VolumeUse, &project).map_err(error::status)?;
     let view = reader.authorise_in_project(Right::VolumeCreate, &project).map_err(error::status)?;
     let snapshot =
-        admit::find_snapshot(view, &Target::named(&request.project, &request.name)).map_err(error::status)?;
+        &admit::find_snapshot(view, &Target::named(&request.project, &request.name)).map_err(error::status)?;
     let (seal, path) = (context.cluster_handle.seal(), request.path.escape_ascii().to_string());
     let export = match (is_listing || !path.is_empty(), request.volume.as_str()) {
         (false, volume) => Export::plan(view, seal, snapshot, volume),

@@ -10,7 +10,7 @@ use berth_model::host::Host;
 use berth_model::image::Image;
 use berth_model::network::NetworkObjectKind;
 use berth_model::vm::Vm;
-use berth_model::{Name, Revision};
+use berth_model::{Name, Revision, Timestamp};
 use berth_proto::convert::{
     account_to_wire, authority_to_wire, budget_to_wire, failover_settings_to_wire, guest_cluster_to_wire, host_to_wire,
     host_use, image_to_wire, network_to_wire, project_to_wire, role_to_wire, secret_to_wire, token_to_wire, vm_to_wire,
@@ -188,13 +188,28 @@ impl HistoryService for Service {
             limit => limit.min(MAX_PAGE_SIZE),
         };
         let (after, until) = (request.since_revision.map(Revision), request.until_revision.map(Revision));
+        let project = super::page::parse_project(if names.kind.is_none_or(ObjectKind::is_in_project) {
+            &request.project
+        } else {
+            ""
+        })?;
         let requester = reader.actor().clone();
         let (found, more) = run_query(view, move |view| {
             let (object, kind) = (names.object(), names.kind);
             let actor = (!request.actor.is_empty()).then_some(&*request.actor);
             history::list_changes(
                 view,
-                &Query { visible_to: Some(&requester), object, kind, actor, after, until },
+                &Query {
+                    visible_to: Some(&requester),
+                    object,
+                    kind,
+                    actor,
+                    after,
+                    until,
+                    is_audit: request.by_accounts,
+                    project: project.as_ref(),
+                    before: request.before_ms.map(Timestamp::from_millis),
+                },
                 limit,
             )
         })

@@ -102,6 +102,7 @@ impl JobService for Service {
         let (view, projects) = reader.authorise_list(Right::VolumeRead, project.as_ref()).map_err(error::status)?;
         let jobs = view.storage.jobs.values().filter(|job| {
             job.meta.uid.as_str() > request.page_token.as_str()
+                && (job.is_running() || !request.running)
                 && projects.contains(&job.meta.project)
                 && project.as_ref().is_none_or(|project| *project == job.meta.project)
         });

@@ -11,6 +11,8 @@ use super::error;
 const MAX_PAGE_SIZE: u32 = 500;
 /// Most clients of gRPC accept 4 MiB.
 const MAX_PAGE_BYTES: usize = 3 << 20;
+/// So many take some tens of milliseconds, for which other requests wait.
+const MAX_SEARCHED: usize = 20_000;
 
 /// The number of objects for a request of this size, in a list with a maximum of its own.
 pub(super) fn size_within(size: u32, max: u32) -> u32 {
@@ -27,6 +29,24 @@ pub(super) fn take<T, M: Message>(
     let messages = items.map(|item| (to_wire(&item), item));
     let (page, next) = take_weighed(messages, size, |(_, item)| token(item), |(message, _)| message.encoded_len());
     (page.into_iter().map(|(message, _)| message).collect(), next)
+}
+
+/// Like [`take`] for a search: `to_wire` skips items. The page also ends when enough were searched, and may then be empty.
+pub(super) fn search<T, M: Message>(
+    mut items: impl Iterator<Item = T>,
+    size: u32,
+    token: impl Fn(&T) -> String,
+    to_wire: impl Fn(&T) -> Option<M>,
+) -> (Vec<M>, String) {
+    let mut last_token = String::new();
+    let found = (1..=MAX_SEARCHED).zip(&mut items).filter_map(|(number, item)| {
+        if number == MAX_SEARCHED {
+            last_token = token(&item);
+        }
+        Some((to_wire(&item)?, item))
+    });
+    let (page, next) = take_weighed(found, size, |(_, item)| token(item), |(message, _)| message.encoded_len());
+    (page.into_iter().map(|(message, _)| message).collect(), if next.is_empty() { last_token } else { next })
 }
 
 /// Like [`take`] for items that become messages later. The first one is taken however large it is.
@@ -68,5 +88,19 @@ mod tests {
         assert_eq!(page(2, 1), (vec![1, 2], "2".into()));
         assert_eq!(page(0, 1 << 20), (vec![1, 2, 3], "3".into()));
         assert_eq!(page(0, 9 << 20), (vec![1], "1".into()));
+    }
+
+    #[test]
+    fn search_finds_each_item_once_in_pages_of_limited_work() {
+        for every in [7, 20_000, 45_000] {
+            let (mut found, mut after, mut pages) = (Vec::new(), Some(0_u32), 0);
+            while let Some(last) = after {
+                let (page, next) =
+                    search(last + 1..50_000, 0, u32::to_string, |item| (item % every == 0).then_some(*item));
+                found.extend(page);
+                (after, pages) = (next.parse().ok(), pages + 1);
+            }
+            assert!(pages >= 3 && found.into_iter().eq((1..50_000).filter(|item| item % every == 0)), "{every}");
+        }
     }
 }

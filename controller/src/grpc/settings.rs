@@ -1,4 +1,4 @@
-//! API service for receivers and single sign-on.
+//! API service for receivers, single sign-on, and the retention of the audit log.
 
 use berth_control::settings::{self, invalid};
 use berth_control::{Caller, Environment as _, admit};
@@ -6,9 +6,9 @@ use berth_model::access::Right;
 use berth_model::login::SingleSignOn;
 use berth_model::problem::{Message, MessageContent};
 use berth_model::session::UserData;
-use berth_model::settings::Receiver;
+use berth_model::settings::{Receiver, Settings};
 use berth_model::storage::SecretRef;
-use berth_model::{Name, Uid};
+use berth_model::{Millis, Name, Timestamp, Uid};
 use berth_proto::status::to_status;
 use berth_proto::v1;
 use berth_proto::v1::settings_service_server::SettingsService;
@@ -40,6 +40,9 @@ fn to_wire(view: &Cluster) -> v1::SettingsAnswer {
     v1::SettingsAnswer {
         receivers: view.receivers().map(|(name, receiver)| receiver_to_wire(view, name, receiver)).collect(),
         single_sign_on: view.single_sign_on().cloned().map(Into::into),
+        audit_retention_ms: view.audit_retention().0,
+        audit_begins_at_ms: view.audit_begins_at().map(Timestamp::as_millis),
+        audit_used_percent: view.audit_used_percent(),
         revision: view.revision.0,
         ..v1::SettingsAnswer::default()
     }
@@ -144,6 +147,20 @@ impl SettingsService for Service {
             to_status(Code::FailedPrecondition, "BE-2170", message, None)
         })?;
         Ok(Response::new(v1::TestReceiverResponse {}))
+    }
+
+    async fn configure_audit(&self, request: Request<v1::ConfigureAuditRequest>) -> Answer {
+        caller::authorise_cluster_wide(&self.0, &request, Right::ClusterUpdate).await?;
+        let retention = Millis(request.get_ref().retention_ms);
+        if !Settings::AUDIT_RETENTIONS.contains(&retention) {
+            return Err(error::status(invalid("the retention of the audit log must be from 30d to 3660d")));
+        }
+        session::authorise_credential(&self.0, &request, &request.get_ref().confirmation).await?;
+        let (caller, request_id, request) = caller::parse_write_request("ConfigureAudit", request)?;
+        let changed = self.0.cluster_handle.applied_state().audit_retention() != retention;
+        let answer =
+            self.commit(&caller, request.write.as_ref(), &SettingsCommand::SetAuditRetention(retention)).await?;
+        Ok(Response::new(v1::SettingsAnswer { request_id, changed, ..answer }))
     }
 
     async fn configure_single_sign_on(&self, request: Request<v1::ConfigureSingleSignOnRequest>) -> Answer {

@@ -2,14 +2,18 @@
 
 use berth_control::Caller;
 use berth_control::admit::{self, CreateSnapshot, RestoreOptions, Target};
-use berth_control::backups::{PlannedRestore, RestoreSelection, VmBackups, backup_warning, next_backup_at, vm_warning};
+use berth_control::backups::{
+    PlannedRestore, RestoreSelection, VmBackups, backup_warning, next_backup_at, schedules, vm_warning,
+};
+use berth_control::browse::SearchText;
 use berth_model::access::Right;
 use berth_model::storage::{JobAction, Snapshot, SnapshotConsistency, SnapshotDisk};
 use berth_model::vm::Vm;
-use berth_model::{Millis, Timestamp};
+use berth_model::{Millis, Name, Timestamp};
 use berth_proto::v1;
 use berth_proto::v1::snapshot_service_server::SnapshotService;
 use berth_state::Cluster;
+use berth_state::storage::PackedSnapshot;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
@@ -56,6 +60,27 @@ pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
     }
 }
 
+/// The snapshots for a list, in its order, from the smallest index that has them all.
+fn candidates<'a>(
+    view: &'a Cluster,
+    request: &v1::ListSnapshotsRequest,
+    project: Option<&'a Name>,
+    after: Option<&'a (Name, Name)>,
+) -> Box<dyn Iterator<Item = &'a PackedSnapshot> + 'a> {
+    if request.vm.is_empty() {
+        return match request.backup {
+            Some(false) => Box::new(view.snapshots_beside_disks(project, after)),
+            Some(true) | None => Box::new(view.snapshots_by_name(project, after)),
+        };
+    }
+    let mut found: Vec<_> = request.vm.parse().iter().flat_map(|vm| view.snapshots_of_vms_named(vm)).collect();
+    found.retain(|snapshot| {
+        project.is_none_or(|project| project == snapshot.project()) && Some(&snapshot.key()) > after
+    });
+    found.sort_by_key(|snapshot| snapshot.key());
+    Box::new(found.into_iter())
+}
+
 fn vm_backups_to_wire(view: &Cluster, vm: &Vm, now: Timestamp) -> v1::VmBackups {
     let VmBackups { good, damaged, latest, verified_at, schedules, waits_for } = VmBackups::of(view, vm, now);
     let names = |only_overdue: bool| {
@@ -67,8 +92,8 @@ fn vm_backups_to_wire(view: &Cluster, vm: &Vm, now: Timestamp) -> v1::VmBackups 
         vm: vm.meta.name.to_string(),
         good: good.try_into().unwrap_or(u32::MAX),
         damaged: damaged.try_into().unwrap_or(u32::MAX),
-        latest: latest.map(|backup| backup.meta.name.to_string()).unwrap_or_default(),
-        backed_up_at_ms: latest.map(|backup| backup.meta.created_at.as_millis()),
+        latest: latest.map(|backup| backup.name.to_string()).unwrap_or_default(),
+        backed_up_at_ms: latest.map(|backup| backup.created_at.as_millis()),
         verified_at_ms: verified_at.map(Timestamp::as_millis),
         schedules: names(false),
         overdue: names(true),
@@ -146,7 +171,7 @@ impl SnapshotService for Service {
         };
         let done = self.0.cluster_handle.create_snapshot(&caller, &request).await.map_err(error::status)?;
         let backup = job::started(&done).and_then(|job| done.view.snapshot_of_job(job));
-        let warnings = backup.and_then(|backup| backup_warning(&done.view, backup)).into_iter().collect();
+        let warnings = backup.and_then(|backup| backup_warning(&done.view, &backup.unpack())).into_iter().collect();
         Ok(job::answer(&done, id).map(|answer| v1::JobAnswer { warnings, ..answer }))
     }
 
@@ -159,7 +184,7 @@ impl SnapshotService for Service {
         let view = reader.authorise_in_project(Right::VolumeRead, &project).map_err(error::status)?;
         let snapshot =
             admit::find_snapshot(view, &Target::named(&request.project, &request.name)).map_err(error::status)?;
-        let snapshot = Some(to_wire(view, snapshot));
+        let snapshot = Some(to_wire(view, &snapshot));
         Ok(Response::new(v1::SnapshotAnswer { snapshot, revision: view.revision.0, request_id: String::new() }))
     }
 
@@ -171,17 +196,19 @@ impl SnapshotService for Service {
         let project = page::parse_project(&request.project)?;
         let (view, projects) = reader.authorise_list(Right::VolumeRead, project.as_ref()).map_err(error::status)?;
         let after = vm_wire::parse_page_token(&request.page_token)?;
-        let snapshots = view
-            .snapshots_by_name(project.as_ref(), after.as_ref())
-            .filter(|snapshot| {
-                request.vm.is_empty() || snapshot.vm.as_ref().is_some_and(|vm| vm.name.as_str() == request.vm)
-            })
-            .filter(|snapshot| projects.contains(&snapshot.meta.project));
-        let (snapshots, next_page_token) = page::take(
-            snapshots,
+        let text = SearchText::parse(&request.text).map_err(error::status)?;
+        let snapshots = candidates(view, &request, project.as_ref(), after.as_ref());
+        let (snapshots, next_page_token) = page::search(
+            snapshots.filter(|snapshot| projects.contains(snapshot.project())),
             request.page_size,
-            |snapshot| page::token_of(&snapshot.meta),
-            |snapshot| to_wire(view, snapshot),
+            |snapshot| format!("{}/{}", snapshot.project(), snapshot.name),
+            |snapshot| {
+                let of_disks = snapshot.volumes().flat_map(|(_, volume, pool)| [volume, pool]);
+                let more = of_disks.chain(snapshot.vm().map(|vm| &vm.name)).chain(snapshot.schedule());
+                let is_wanted = request.backup.is_none_or(|backup| backup == snapshot.is_backup())
+                    && text.finds(snapshot.project(), &snapshot.name, snapshot.labels(), more);
+                is_wanted.then(|| to_wire(view, &snapshot.unpack()))
+            },
         );
         Ok(Response::new(v1::ListSnapshotsResponse { snapshots, next_page_token, revision: view.revision.0 }))
     }
@@ -249,8 +276,24 @@ impl SnapshotService for Service {
             .filter(|vm| request.vm.is_empty() || vm.meta.name.as_str() == request.vm)
             .filter(|vm| with_vms.contains(&vm.meta.project) && with_backups.contains(&vm.meta.project));
         let now = crate::environment::now();
-        let (vms, next_page_token) =
-            page::take(vms, request.page_size, |vm| page::token_of(&vm.meta), |vm| vm_backups_to_wire(view, vm, now));
+        let text = SearchText::parse(&request.text).map_err(error::status)?;
+        let (vms, next_page_token) = page::search(
+            vms,
+            request.page_size,
+            |vm| page::token_of(&vm.meta),
+            |vm| {
+                let selecting = schedules(view).filter(|(_, _, schedule)| schedule.selects(&vm.meta));
+                let is_found = text.finds(
+                    &vm.meta.project,
+                    &vm.meta.name,
+                    &vm.meta.labels,
+                    selecting.flat_map(|(pool, name, _)| [&pool.meta.name, name]),
+                );
+                is_found
+                    .then(|| vm_backups_to_wire(view, vm, now))
+                    .filter(|row| !request.overdue || !row.overdue.is_empty())
+            },
+        );
         Ok(Response::new(v1::ListVmBackupsResponse { vms, next_page_token, revision: view.revision.0 }))
     }
 

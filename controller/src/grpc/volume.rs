@@ -1,6 +1,7 @@
 //! API service for volumes.
 
 use berth_control::admit::{self, CreateVolume, UpdateVolume};
+use berth_control::browse::SearchText;
 use berth_control::status::{self, VolumePhase};
 use berth_control::{Answer, Error, ErrorKind};
 use berth_model::access::Right;
@@ -116,19 +117,22 @@ impl VolumeService for Service {
         let project = page::parse_project(&request.project)?;
         let (view, projects) = reader.authorise_list(Right::VolumeRead, project.as_ref()).map_err(error::status)?;
         let after = vm_wire::parse_page_token(&request.page_token)?;
+        let text = SearchText::parse(&request.text).map_err(error::status)?;
+        let if_found = |volume: &Volume| {
+            let vm = volume.holder.and_then(|vm| view.vms.get(&vm)).map(|vm| &vm.meta.name);
+            let host = volume.host.and_then(|host| view.hosts.get(&host)).map(|host| &host.meta.name);
+            let more = vm.into_iter().chain(host).chain([volume.storage.pool_name()]);
+            text.finds(&volume.meta.project, &volume.meta.name, &volume.meta.labels, more)
+                .then(|| to_wire(view, volume))
+        };
         let (volumes, next_page_token) = if request.boot_disks {
             let vms =
                 view.vms_by_name(project.as_ref(), after.as_ref()).filter(|vm| projects.contains(&vm.meta.project));
-            page::take(vms, request.page_size, |vm| page::token_of(&vm.meta), |vm| to_wire(view, &view.boot_disk(vm)))
+            page::search(vms, request.page_size, |vm| page::token_of(&vm.meta), |vm| if_found(&view.boot_disk(vm)))
         } else {
             let volumes = view.volumes_by_name(project.as_ref(), after.as_ref());
             let volumes = volumes.filter(|volume| projects.contains(&volume.meta.project) && !volume.is_boot_disk());
-            page::take(
-                volumes,
-                request.page_size,
-                |volume| page::token_of(&volume.meta),
-                |volume| to_wire(view, volume),
-            )
+            page::search(volumes, request.page_size, |volume| page::token_of(&volume.meta), |volume| if_found(volume))
         };
         Ok(Response::new(v1::ListVolumesResponse { volumes, next_page_token, revision: view.revision.0 }))
     }

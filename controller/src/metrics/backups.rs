@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use berth_control::Control;
-use berth_control::backups::{VmBackups, schedules};
+use berth_control::backups::{is_overdue, schedules};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -17,14 +17,12 @@ pub(crate) struct BackupCollector(pub(crate) Control);
 impl Collector for BackupCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let (view, now) = (self.0.applied_state(), crate::environment::now());
-        let mut selected: BTreeMap<_, u64> =
-            schedules(&view).map(|(pool, name, _)| ((&pool.meta.name, name), 0)).collect();
-        let mut overdue = selected.clone();
-        if !selected.is_empty() {
-            for (pool, name, is_overdue) in view.vms.values().flat_map(|vm| VmBackups::of(&view, vm, now).schedules) {
-                *selected.entry((pool, name)).or_default() += 1;
-                *overdue.entry((pool, name)).or_default() += u64::from(is_overdue);
-            }
+        let (mut selected, mut overdue) = (BTreeMap::new(), BTreeMap::new());
+        for found @ (pool, name, schedule) in schedules(&view) {
+            let vms = || view.vms.values().filter(|vm| schedule.selects(&vm.meta));
+            selected.insert((&pool.meta.name, name), vms().count() as u64);
+            overdue
+                .insert((&pool.meta.name, name), vms().filter(|vm| is_overdue(&view, vm, found, now)).count() as u64);
         }
         let states = schedules(&view).filter(|(_, _, schedule)| schedule.saves_state).map(|(pool, name, schedule)| {
             let is_recent = pool.backups.state_saved_at.get(name).is_some_and(|at| schedule.is_recent(*at, now));
@@ -45,7 +43,7 @@ impl Collector for BackupCollector {
             encode_gauges(&mut encoder, name, help, gauges)?;
         }
         let damaged = view.pools().filter(|pool| pool.spec.kind.is_for_backups()).map(|pool| {
-            let count = view.backups_in(&pool.meta.name).filter(|backup| !backup.damage.is_empty()).count();
+            let count = view.damaged_backups().filter(|backup| backup.backup_pool() == Some(&pool.meta.name)).count();
             ([("pool", pool.meta.name.as_str())], ConstGauge::new(count as u64))
         });
         encode_gauges(&mut encoder, "berth_backups_damaged", "Backups in a pool that are known to be damaged", damaged)

@@ -7,12 +7,14 @@ use berth_model::host::Liveness;
 use berth_model::mobility::{BudgetLimit, DisruptionBudget, EvictionStrategy, VmShare};
 use berth_model::vm::{DomainState, RunStrategy, Vm};
 use berth_model::{Name, Uid, VmUid};
+use imbl::OrdSet;
 
 use crate::apply::stays_down;
 use crate::cluster::iter_by_name;
+use crate::table::update_sets;
 use crate::{Change, Cluster, ObjectVersions};
 
-/// Each is counted over all VMs of its project before a VM that it selects is disturbed.
+/// Each is compared with every new VM of its project.
 pub const MAX_BUDGETS_PER_PROJECT: usize = 100;
 
 /// How much of a budget is left.
@@ -47,8 +49,8 @@ impl<'a> BudgetTally<'a> {
             return *status;
         }
         let (mut selected, mut available) = (0, 0);
-        for vm in self.view.vms_by_name(Some(&budget.meta.project), None) {
-            if budget.vms.matches(&vm.meta.labels) && self.is_counted(vm) {
+        for vm in self.view.vms_of_budget(budget).iter().filter_map(|vm| self.view.vms.get(vm)) {
+            if self.is_counted(vm) {
                 selected += 1;
                 available += u32::from(self.is_available(vm));
             }
@@ -148,6 +150,45 @@ impl Cluster {
         BudgetTally::new(self).objection(vm)
     }
 
+    /// The budget need not be in this state.
+    fn vms_of_budget(&self, budget: &DisruptionBudget) -> OrdSet<VmUid> {
+        match self.budget(&budget.meta.project, &budget.meta.name).filter(|stored| stored.vms == budget.vms) {
+            Some(stored) => self.vms_by_budget.get(&stored.meta.uid).cloned().unwrap_or_default(),
+            None => self.search_vms_of_budget(budget),
+        }
+    }
+
+    pub(crate) fn search_vms_of_budget(&self, budget: &DisruptionBudget) -> OrdSet<VmUid> {
+        let vms = self.vms_by_name(Some(&budget.meta.project), None);
+        vms.filter(|vm| budget.vms.matches(&vm.meta.labels)).map(|vm| vm.uid()).collect()
+    }
+
+    pub(crate) fn index_budgets_of_vm(&mut self, before: Option<&Vm>, after: Option<&Vm>) {
+        if self.budgets.is_empty() || before.map(|vm| &vm.meta.labels) == after.map(|vm| &vm.meta.labels) {
+            return;
+        }
+        let entries = |vm: &Vm| self.budgets_of(vm).map(|budget| (budget.meta.uid, vm.uid())).collect::<Vec<_>>();
+        let [before, after] = [before, after].map(|vm| vm.map(entries).unwrap_or_default());
+        update_sets(&mut self.vms_by_budget, before, after);
+    }
+
+    pub(crate) fn replace_budget(
+        &mut self,
+        key: (Name, Name),
+        after: Option<Arc<DisruptionBudget>>,
+    ) -> Option<Arc<DisruptionBudget>> {
+        let before = self.budgets.remove(&key);
+        if let Some(before) = &before {
+            self.vms_by_budget.remove(&before.meta.uid);
+        }
+        if let Some(after) = after {
+            let vms = self.search_vms_of_budget(&after);
+            self.vms_by_budget.extend((!vms.is_empty()).then_some((after.meta.uid, vms)));
+            self.budgets.insert(key, after);
+        }
+        before
+    }
+
     /// Stores or removes a budget at the next revision.
     pub(crate) fn set_budget(
         &mut self,
@@ -160,10 +201,7 @@ impl Cluster {
             budget.meta.revision = revision;
             Arc::new(budget)
         });
-        let before = match &after {
-            Some(after) => self.budgets.insert(key, Arc::clone(after)),
-            None => self.budgets.remove(&key),
-        };
+        let before = self.replace_budget(key, after.clone());
         changes.push(Change { revision, object: ObjectVersions::DisruptionBudget { before, after } });
     }
 }

@@ -34,6 +34,7 @@ use crate::outcome::Change;
 use crate::record;
 use crate::requests::IdempotencyCache;
 use crate::storage::Storage;
+use crate::table::Table;
 
 /// Facts about the cluster as a whole, from its bootstrap on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,13 +59,13 @@ pub struct Cluster {
     /// Latest entry time. Only the command `CheckTime` sets it back.
     pub last_entry_time: Timestamp,
     pub time: crate::time::TimeRecord,
-    pub vms: OrdMap<VmUid, Arc<Vm>>,
-    pub hosts: OrdMap<HostUid, Arc<Host>>,
+    pub vms: Table<VmUid, Arc<Vm>>,
+    pub hosts: Table<HostUid, Arc<Host>>,
     pub images: OrdMap<Name, Arc<Image>>,
     pub instance_types: OrdMap<Name, Arc<InstanceType>>,
     pub preferences: OrdMap<Name, Arc<Preference>>,
-    pub networks: OrdMap<NetworkUid, Arc<Network>>,
-    pub network_objects: OrdMap<NetworkObjectKey, Arc<NetworkObject>>,
+    pub networks: Table<NetworkUid, Arc<Network>>,
+    pub network_objects: Table<NetworkObjectKey, Arc<NetworkObject>>,
     /// Next address that each network assigns: the one after its last.
     pub(crate) next_addresses: OrdMap<NetworkUid, Ipv4Addr>,
     /// Number of the next network.
@@ -85,7 +86,7 @@ pub struct Cluster {
     /// By project and name.
     pub secrets: OrdMap<(Name, Name), Arc<Secret>>,
     /// The last drain of each host that had one.
-    pub drains: OrdMap<HostUid, Arc<Drain>>,
+    pub drains: Table<HostUid, Arc<Drain>>,
     /// By project and name.
     pub budgets: OrdMap<(Name, Name), Arc<DisruptionBudget>>,
     /// By project and name.
@@ -94,7 +95,7 @@ pub struct Cluster {
     pub ceph: Option<Arc<Ceph>>,
     pub settings: Option<Arc<berth_model::settings::Settings>>,
     pub notifications: Option<Arc<berth_model::problem::Notifications>>,
-    pub volumes: OrdMap<VolumeUid, Arc<Volume>>,
+    pub volumes: Table<VolumeUid, Arc<Volume>>,
     pub storage: Storage,
     pub kube: KubeObjects,
     pub mobility: Mobility,
@@ -105,6 +106,8 @@ pub struct Cluster {
     /// Answers to recent requests (invariant: Idempotent requests).
     pub idempotency_cache: IdempotencyCache,
     pub history: History,
+    /// What accounts have changed before the history begins.
+    pub audit: History,
     /// Recent digests, which members compare (invariant: Diverged members stop).
     pub checkpoints: Vector<Checkpoint>,
     /// Sum of the digests of all objects.
@@ -132,6 +135,9 @@ pub struct Cluster {
     pub(crate) bookings: OrdMap<HostUid, Arc<HostBookings>>,
     /// Index: VMs that wait for a placement.
     pub(crate) waiting_vms: OrdMap<VmUid, ()>,
+    /// Index: the VMs that each disruption budget selects, by its UID.
+    pub(crate) vms_by_budget: OrdMap<berth_model::Uid, OrdSet<VmUid>>,
+    pub(crate) hosts_by_kind: crate::host_kinds::HostsByKind,
     /// Index: VMs with a hold.
     pub(crate) held_vms: OrdSet<VmUid>,
     /// Index: VMs that hosts list as orphans, or that were evicted from them.
@@ -155,10 +161,10 @@ pub enum UnfencedReason {
 /// pointers are compared.
 #[derive(Clone, Debug)]
 pub struct PlanningBasis {
-    hosts: OrdMap<HostUid, Arc<Host>>,
+    hosts: Table<HostUid, Arc<Host>>,
     bookings: OrdMap<HostUid, Arc<HostBookings>>,
     waiting_vms: OrdMap<VmUid, ()>,
-    volumes: OrdMap<VolumeUid, Arc<Volume>>,
+    volumes: Table<VolumeUid, Arc<Volume>>,
     storage: Storage,
 }
 
@@ -275,6 +281,11 @@ impl Cluster {
         })
     }
 
+    /// Whether a host has not reported since a restore.
+    pub fn awaits_reports(&self) -> bool {
+        !self.hosts_awaiting_report.is_empty()
+    }
+
     /// Whether the VM was evicted from the host, which has not confirmed its end. It can be placed on every other host.
     pub fn has_unconfirmed_eviction(&self, host: HostUid, vm: VmUid) -> bool {
         self.unfenced_hosts.get(&vm).is_some_and(|listing| listing.contains(&host))
@@ -283,6 +294,7 @@ impl Cluster {
 
     /// Updates the indices after a host changed.
     pub(crate) fn index_host<'a>(&mut self, before: Option<&'a Host>, after: Option<&'a Host>) {
+        self.hosts_by_kind.update(before, after);
         if before.map(|host| &host.images) != after.map(|host| &host.images) {
             self.storage.index.update_images(before, after);
         }
@@ -511,6 +523,7 @@ impl Cluster {
 
     /// Updates the indices after a VM changed.
     pub(crate) fn index_vm<'a>(&mut self, before: Option<&'a Vm>, after: Option<&'a Vm>) {
+        self.index_budgets_of_vm(before, after);
         let nics = |vm: Option<&'a Vm>| vm.into_iter().flat_map(Vm::all_nics);
         if !nics(before).eq(nics(after))
             && let Some(vm) = after.or(before)

@@ -11,6 +11,7 @@
 //! ```text
 //!   digest = Σ H(object) + Σ H(sealed secret) + Σ H(request) + Σ H(orphan placement) + Σ H(proposal)
 //!          + Σ H(next address of a network) + Σ H(head of an access log) + Σ H(pools on a host) + H(single values)
+//!          + H(first and last link of the audit log)
 //! ```
 
 use std::fmt;
@@ -38,8 +39,9 @@ impl DigestTag {
     pub(crate) const ACCESS_LOG: Self = Self(19);
     pub(crate) const POOLS_ON_HOST: Self = Self(25);
     pub(crate) const REJECTED_REQUEST: Self = Self(28);
+    pub(crate) const AUDIT: Self = Self(54);
     #[cfg(test)]
-    pub(crate) const OF_OTHER_VALUES: [Self; 9] = [
+    pub(crate) const OF_OTHER_VALUES: [Self; 10] = [
         Self::SEALED,
         Self::REQUEST,
         Self::OTHER_STATE,
@@ -49,6 +51,7 @@ impl DigestTag {
         Self::ACCESS_LOG,
         Self::POOLS_ON_HOST,
         Self::REJECTED_REQUEST,
+        Self::AUDIT,
     ];
 }
 
@@ -164,6 +167,9 @@ impl Cluster {
         let mut digest = self.digest_sum;
         digest.merge(self.idempotency_cache.digests.at_version(self.info.map_or(0, |info| info.version)));
         digest.add(DigestTag::OTHER_STATE, &[&record::encode_other_state(self)]);
+        if self.audit.head_link != crate::history::Link::default() {
+            digest.add(DigestTag::AUDIT, &[&self.audit.base_link.0, &self.audit.head_link.0]);
+        }
         digest
     }
 
@@ -171,6 +177,7 @@ impl Cluster {
     pub(crate) fn recompute_digest(&self) -> Digest {
         let mut sum = Digest::default();
         for object in self.objects() {
+            let object = object.to_ref();
             add_object(&mut sum, object, &object.encode_body());
             replace_sealed_value(&mut sum, None, Some(object));
         }

@@ -433,9 +433,9 @@ impl Cluster {
 
     /// After a restore, nobody expects a drain from the time of the backup to disturb more VMs.
     pub(crate) fn cancel_drains_after_restore(&mut self, at: Timestamp) {
-        for (host, drain) in self.drains.clone() {
+        for (&host, drain) in &self.drains.clone() {
             if drain.state == DrainState::Running {
-                let cancelled = Drain { state: DrainState::Cancelled, state_since: at, ..Drain::clone(&drain) };
+                let cancelled = Drain { state: DrainState::Cancelled, state_since: at, ..Drain::clone(drain) };
                 self.drains.insert(host, Arc::new(cancelled));
             }
         }

@@ -15,6 +15,7 @@
 //! whatever library compressed it. Secrets are not in the history: a record shows only that there was user data, and
 //! the ID of its key.
 
+mod audit;
 mod chain;
 mod changes;
 mod query;
@@ -155,12 +156,20 @@ impl History {
         self.blocks.iter().map(|block| block.compressed.len() as u64).sum::<u64>() + self.unsealed_bytes
     }
 
-    pub(crate) fn push(&mut self, record: &ChangeRecord) {
+    /// Returns the blocks that this displaces.
+    pub(crate) fn push(&mut self, record: &ChangeRecord) -> Vec<Arc<Block>> {
+        if self.append(record) { self.evict_blocks(Self::MIN_RECORDS, Self::MAX_BYTES) } else { Vec::new() }
+    }
+
+    /// Returns whether this has sealed a block.
+    fn append(&mut self, record: &ChangeRecord) -> bool {
         self.append_encoded(record.revision, record::encode_history(record).into());
-        if self.unsealed_records.len() >= Self::MAX_BLOCK_RECORDS || self.unsealed_bytes >= Self::TARGET_BLOCK_BYTES {
+        let is_full =
+            self.unsealed_records.len() >= Self::MAX_BLOCK_RECORDS || self.unsealed_bytes >= Self::TARGET_BLOCK_BYTES;
+        if is_full {
             self.seal_block();
-            self.evict_blocks(Self::MIN_RECORDS, Self::MAX_BYTES);
         }
+        is_full
     }
 
     /// Adds a record to the open block. The sums saturate, because a damaged snapshot may claim any size.
@@ -188,8 +197,10 @@ impl History {
         let (first, last) = (*first, *last);
         let mut raw = Vec::with_capacity(usize::try_from(self.unsealed_bytes).unwrap_or_default());
         self.unsealed_records.iter().for_each(|(_, encoded)| raw.extend_from_slice(encoded));
-        let compressed =
+        let mut compressed =
             zstd::bulk::compress(&raw, COMPRESSION_LEVEL).expect("compressing from memory to memory cannot fail");
+        // It was allocated for data that cannot be compressed.
+        compressed.shrink_to_fit();
         let records = self.unsealed_records.len() as u64;
         self.blocks.push_back(Arc::new(Block {
             record_count: records,
@@ -204,17 +215,24 @@ impl History {
     }
 
     /// Drops the oldest blocks beyond these limits. The limit of bytes has priority: then fewer records are kept.
-    fn evict_blocks(&mut self, records: u64, bytes: u64) {
+    fn evict_blocks(&mut self, records: u64, bytes: u64) -> Vec<Arc<Block>> {
+        let mut dropped = Vec::new();
         while let Some(oldest) = self.blocks.front() {
             if self.record_count - oldest.record_count < records && self.uncompressed_bytes <= bytes {
                 break;
             }
-            self.record_count -= oldest.record_count;
-            self.uncompressed_bytes -= oldest.uncompressed_bytes;
-            self.complete_after = oldest.last_revision;
-            self.base_link = oldest.last_link;
-            self.blocks.pop_front();
+            dropped.extend(self.drop_oldest_block());
         }
+        dropped
+    }
+
+    fn drop_oldest_block(&mut self) -> Option<Arc<Block>> {
+        let oldest = self.blocks.pop_front()?;
+        self.record_count -= oldest.record_count;
+        self.uncompressed_bytes -= oldest.uncompressed_bytes;
+        self.complete_after = oldest.last_revision;
+        self.base_link = oldest.last_link;
+        Some(oldest)
     }
 }
 
@@ -255,7 +273,7 @@ pub(crate) fn update_derived_state(cluster: &mut Cluster, command: &Command, at:
             .zip(old)
             .map(|(before, old)| diff_to_previous(before.meta().revision, &old, new.as_deref().unwrap_or(&[])));
         let meta = object.meta();
-        cluster.history.push(&ChangeRecord {
+        let displaced = cluster.history.push(&ChangeRecord {
             revision: change.revision,
             changed_at: at,
             actor: command.actor.clone(),
@@ -268,6 +286,9 @@ pub(crate) fn update_derived_state(cluster: &mut Cluster, command: &Command, at:
             exists_after: after.is_some(),
             reverse_diff,
         });
+        for block in displaced {
+            cluster.move_to_audit(&block);
+        }
     }
 }
 

@@ -73,6 +73,7 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
     if !cluster.held_vms.iter().copied().eq(cluster.vms.values().filter(|vm| vm.hold.is_some()).map(|vm| vm.uid())) {
         broken.push("the index of held VMs differs from their holds".into());
     }
+    check_groupings(cluster, &mut broken);
     check_hosts(cluster, &mut broken);
     check_networks(cluster, &mut broken);
     check_volumes(cluster, &mut broken);
@@ -105,6 +106,18 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
     broken
 }
 
+fn check_groupings(cluster: &Cluster, broken: &mut Vec<String>) {
+    let selected = cluster.budgets.values().map(|budget| (budget.meta.uid, cluster.search_vms_of_budget(budget)));
+    if cluster.vms_by_budget != selected.filter(|(_, vms)| !vms.is_empty()).collect() {
+        broken.push("the index of budgets differs from the labels of the VMs".into());
+    }
+    let mut kinds = crate::host_kinds::HostsByKind::default();
+    cluster.hosts.values().for_each(|host| kinds.update(None, Some(host)));
+    if kinds != cluster.hosts_by_kind {
+        broken.push("the index of kinds differs from the hosts".into());
+    }
+}
+
 fn add_booking(
     bookings: &mut BTreeMap<HostUid, HostBookings>,
     vm: VmUid,
@@ -129,6 +142,7 @@ fn add_booking(
 fn check_versions(cluster: &Cluster, broken: &mut Vec<String>) {
     let Some(info) = cluster.info else { return };
     for object in cluster.objects() {
+        let object = object.to_ref();
         let (kind, name, required) = (object.kind().name(), &object.meta().name, object.required_cluster_version());
         if required > info.version.max(berth_stored::FIRST_CLUSTER_VERSION) {
             broken.push(format!("{kind} {name} has a field of cluster version {required} at version {}", info.version));
@@ -279,11 +293,11 @@ fn check_storage(cluster: &Cluster, broken: &mut Vec<String>) {
         broken.push("the indices of pools and jobs differ from the objects".into());
     }
     let volumes = cluster.volumes.values().filter_map(|volume| cluster.volume_file(volume));
-    let snapshots = cluster.storage.snapshots.values().flat_map(|snapshot| &snapshot.disks).map(|disk| &disk.file);
+    let snapshots = cluster.storage.snapshots.values().flat_map(|snapshot| snapshot.files());
     let removed = cluster.running_jobs().filter_map(|job| job.deleted_file());
     let mut unique = std::collections::BTreeSet::new();
     let spare = cluster.migrations_under_way().flat_map(|migration| spare_files(migration));
-    for file in volumes.chain(snapshots.chain(removed).chain(spare).cloned()) {
+    for file in volumes.chain(snapshots).chain(removed.chain(spare).cloned()) {
         if let Some(tree) = file.tree() {
             let is_elsewhere =
                 |other: &berth_model::storage::DiskFile| (&other.pool, other.host) != (&file.pool, file.host);

@@ -162,12 +162,9 @@ generate::object_kinds! {
     }
     Snapshot = Snapshot {
         name: "snapshot", in_project: true, digest: 23, record: 0x0217, layout: layout::storage::Snapshot,
-        all: cluster.storage.snapshots.values(),
+        all: cluster.storage.snapshots.values().map(|packed| Arc::new(packed.unpack())),
         find: cluster.snapshot(project, name),
-        insert: {
-            cluster.storage.index.update_snapshot(None, Some(&object));
-            cluster.storage.snapshots.insert((object.meta.project.clone(), object.meta.name.clone()), object)
-        },
+        insert: cluster.replace_snapshot((object.meta.project.clone(), object.meta.name.clone()), Some(Arc::unwrap_or_clone(object))),
         usage: Some(Usage::of_snapshot(object.stored())),
     }
     Job = Job {
@@ -187,7 +184,7 @@ generate::object_kinds! {
         name: "kube", in_project: true, digest: 26, record: 0x021a, layout: layout::kube::KubeObject,
         all: cluster.kube.all(),
         // The history has neither their bodies nor their whole names.
-        find: None,
+        find: None::<Arc<KubeObject>>,
         insert: cluster.kube.replace(&object.key(), Some(&object)),
         sealed: Some(&object.body),
         redact: redact(&mut object.body),
@@ -234,7 +231,7 @@ generate::object_kinds! {
         name: "budget", in_project: true, digest: 36, record: 0x0224, layout: layout::drain::DisruptionBudget,
         all: cluster.budgets.values(),
         find: cluster.budget(project, name),
-        insert: cluster.budgets.insert((object.meta.project.clone(), object.meta.name.clone()), object),
+        insert: cluster.replace_budget((object.meta.project.clone(), object.meta.name.clone()), Some(object)),
     }
     GuestCluster = GuestCluster {
         name: "guestcluster", in_project: true, digest: 40, record: 0x0228, layout: layout::guest_cluster::GuestCluster,
@@ -272,7 +269,7 @@ generate::object_kinds! {
     Settings = Settings {
         name: "settings", in_project: false, digest: 52, record: 0x0234, layout: layout::settings::Settings,
         all: cluster.settings.iter(),
-        find: None,
+        find: None::<Arc<Settings>>,
         insert: cluster.settings.replace(object),
         sealed: None,
         // The address of a webhook can be a secret.
@@ -281,7 +278,7 @@ generate::object_kinds! {
     Notifications = Notifications {
         name: "notifications", in_project: false, digest: 53, record: 0x0235, layout: layout::settings::Notifications,
         all: cluster.notifications.iter(),
-        find: None,
+        find: None::<Arc<Notifications>>,
         insert: cluster.notifications.replace(object),
         sealed: None,
         // The history would have all of them again for each message.

@@ -22,6 +22,7 @@ pub mod failover;
 pub mod guest_clusters;
 mod hash;
 pub mod history;
+mod host_kinds;
 pub mod invariants;
 pub mod ipam;
 mod kinds;
@@ -38,6 +39,7 @@ pub mod requests;
 pub mod restore;
 pub mod settings;
 pub mod storage;
+pub mod table;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod time;

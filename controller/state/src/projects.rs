@@ -189,13 +189,13 @@ impl Cluster {
 
     /// Computes the usage from scratch.
     pub(crate) fn recount_usage(&self) -> OrdMap<Name, Usage> {
-        let mut sums: BTreeMap<&Name, Usage> = BTreeMap::new();
+        let mut sums: BTreeMap<Name, Usage> = BTreeMap::new();
         for object in self.objects() {
-            let sum = sums.entry(&object.meta().project).or_default();
+            let object = object.to_ref();
+            let sum = sums.entry(object.meta().project.clone()).or_default();
             *sum = sum.plus(&object.usage().unwrap_or_default());
         }
-        let is_used = |(_, usage): &(&Name, Usage)| *usage != Usage::default();
-        sums.into_iter().filter(is_used).map(|(project, usage)| (project.clone(), usage)).collect()
+        sums.into_iter().filter(|(_, usage)| *usage != Usage::default()).collect()
     }
 
     /// Stores a project at the next revision.

@@ -20,7 +20,7 @@ use berth_model::credential::{Authority, Token, TokenPurpose};
 use berth_model::failover::HostFailover;
 use berth_model::host::{Host, Inventory, Liveness, Topology};
 use berth_model::mobility::{Migration, MigrationState};
-use berth_model::storage::{DiskFile, Job, JobResult, Pool, PoolOnHost};
+use berth_model::storage::{DiskFile, Job, Pool, PoolOnHost};
 use berth_model::{Incarnation, Meta, Revision, Timestamp};
 use imbl::{OrdMap, Vector};
 
@@ -52,6 +52,10 @@ pub fn start_next_incarnation(cluster: &Cluster, now: Timestamp, random: u64, at
     let age_millis = now.since(info.created_at).0;
     let base = cluster.revision.0.max(age_millis.saturating_mul(REVISIONS_PER_MILLISECOND));
     renewed.revision = Revision(base.saturating_add(REVISION_JUMP).saturating_add(random & RANDOM_BITS_MASK));
+    renewed.history.seal_block();
+    for block in renewed.history.blocks.clone() {
+        renewed.move_to_audit(&block);
+    }
     renewed.history = History::starting_after(renewed.revision, cluster.history.head_link);
     renewed.checkpoints = Vector::new();
     // No host has a session with this incarnation yet, and the last reports may be outdated. Nothing is placed on a
@@ -183,12 +187,10 @@ pub fn are_disks_withheld(cluster: &Cluster, pool: &Pool) -> bool {
 /// Whether a file in a shared pool was the target of a job that has failed only after a restore. The original may have completed
 /// that job, and the file may be the only disk of a volume.
 pub fn may_be_complete_in_original(cluster: &Cluster, file: &DiskFile) -> bool {
-    let has_failed_for_it = |job: &Arc<Job>| {
-        job.meta.is_restored()
-            && matches!(job.end, Some((_, JobResult::Failed { .. })))
-            && job.copies.iter().any(|copy| copy.target == *file)
-    };
-    file.host.is_none() && cluster.storage.jobs.values().any(has_failed_for_it)
+    let has_failed_for_it =
+        |job: &Arc<Job>| job.meta.is_restored() && job.copies.iter().any(|copy| copy.target == *file);
+    let mut failed = cluster.storage.index.failed_jobs.iter().filter_map(|uid| cluster.storage.jobs.get(uid));
+    file.host.is_none() && failed.any(has_failed_for_it)
 }
 
 /// Adapts a state to a cluster that has other sealing keys. `present` is the ID of its key, and `opens` tells which

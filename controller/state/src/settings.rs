@@ -25,6 +25,7 @@ pub enum SettingsCommand {
         object: String,
     },
     SetSingleSignOn(Option<Box<SingleSignOn>>),
+    SetAuditRetention(berth_model::Millis),
     /// The leader has found what belongs into one message. `ended` are keys.
     NoteProblems {
         message: Uid,
@@ -63,6 +64,7 @@ impl SettingsCommand {
             Self::PutSilence(_) => "PutSilence",
             Self::DeleteSilence { .. } => "DeleteSilence",
             Self::SetSingleSignOn(_) => "SetSingleSignOn",
+            Self::SetAuditRetention(_) => "SetAuditRetention",
             Self::NoteProblems { .. } => "NoteProblems",
             Self::NoteDelivery { .. } => "NoteDelivery",
         }
@@ -82,8 +84,8 @@ impl SettingsCommand {
             }
             Self::DeleteReceiver { .. } => everywhere(&[ClusterUpdate]),
             Self::PutSilence(_) | Self::DeleteSilence { .. } => everywhere(&[Right::HostUpdate]),
-            // A provider can name any account.
-            Self::SetSingleSignOn(_) => everywhere(Right::ALL),
+            // A provider can name any account, and a short retention hides what any has done.
+            Self::SetSingleSignOn(_) | Self::SetAuditRetention(_) => everywhere(Right::ALL),
             Self::NoteProblems { .. } | Self::NoteDelivery { .. } => return None,
         })
     }

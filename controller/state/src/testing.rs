@@ -82,7 +82,7 @@ impl World {
         let batch = Batch { proposed_at: self.now, commands: vec![Command { request, actor, body }] };
         let (mut answers, changes) = apply(&mut self.cluster, &batch);
         self.changes.extend(changes);
-        let broken = check_invariants(&self.cluster);
+        let broken = crate::table::uncounted(|| check_invariants(&self.cluster));
         assert!(broken.is_empty(), "after {batch:?}: {broken:?}");
         answers.pop().expect("one command has one answer")
     }

@@ -4,7 +4,8 @@ use berth_model::Timestamp;
 use berth_proto::v1;
 use serde::Serialize;
 
-use super::{API_VERSION, enum_name, serialize_time};
+use super::spec::Interval;
+use super::{API_VERSION, enum_name, serialize_optional_time, serialize_time};
 
 /// The changes that a request for history has found, newest first.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -116,5 +117,29 @@ impl AccessView {
         let v1::Access { at_ms, actor, from, method, about, outcome, suppressed } = wire;
         let (at, member) = (Timestamp::from_millis(at_ms), member.to_owned());
         Self { at, actor, from, method, about, outcome, member, suppressed }
+    }
+}
+
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct AuditSettingsView {
+    api_version: &'static str,
+    kind: &'static str,
+    pub retention: Interval,
+    /// Time of the oldest change that is kept.
+    #[serde(serialize_with = "serialize_optional_time")]
+    pub begins_at: Option<Timestamp>,
+    pub used_percent: u32,
+}
+
+impl From<v1::SettingsAnswer> for AuditSettingsView {
+    fn from(wire: v1::SettingsAnswer) -> Self {
+        Self {
+            api_version: API_VERSION,
+            kind: "AuditSettings",
+            retention: Interval(wire.audit_retention_ms),
+            begins_at: wire.audit_begins_at_ms.map(Timestamp::from_millis),
+            used_percent: wire.audit_used_percent,
+        }
     }
 }

@@ -44,7 +44,7 @@ pub use account::{AccountView, AuthorityStatusView, AuthorityView, RoleView, Tok
 pub use cluster::ClusterView;
 pub use drain::{BudgetView, DrainView};
 pub use guest_cluster::GuestClusterView;
-pub use history::{AccessView, ChainView, ChangeView, HistoryView};
+pub use history::{AccessView, AuditSettingsView, ChainView, ChangeView, HistoryView};
 pub use host::HostView;
 pub use image::ImageView;
 pub use instancetype::InstanceTypeView;

@@ -97,6 +97,8 @@ pub struct BackupFacts {
     pub is_bare: bool,
     /// Volumes of its VM that it does not have.
     pub excluded: Vec<Name>,
+    /// When the deletion of its VM was requested in this cluster. Only with a schedule.
+    pub vm_deleted_at: Option<Timestamp>,
 }
 
 /// How a host opens a pool for backups.

@@ -28,6 +28,8 @@ pub struct BackupSchedule {
     /// Of `at`, and of the days of the retention.
     pub time_zone: TimeZone,
     pub retention: Retention,
+    /// How long its backups stay after the deletion of their VM; none: for ever.
+    pub keeps_deleted: Option<Millis>,
     /// How often each of its backups is verified; none: never.
     pub verify_every: Option<Millis>,
     /// Limit for its backups that run at once, and likewise for its verifications.
@@ -149,6 +151,7 @@ mod tests {
             at: Millis::seconds(at_minute * 60),
             time_zone: time_zone.parse().unwrap(),
             retention: Retention::default(),
+            keeps_deleted: None,
             verify_every: None,
             max_running: 1,
             bandwidth: None,

@@ -32,7 +32,7 @@ const PARTS_OF_SVM: [&str; 15] = [
     "vnmi",
 ];
 
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct CpuFeatures {
     /// A bit for each known name, from the lowest of the first byte. The last byte is not zero.
     pub known: Vec<u8>,

@@ -55,7 +55,7 @@ impl Machine {
 }
 
 /// The virtual hardware that a host offers. The default is a host that cannot migrate, as those of 0.1 and 0.2.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct MachineSupport {
     /// The machine types that the host offers, newest first.
     pub machine_types: Vec<String>,

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use berth_sim::rollout::years;
 use berth_sim::scale::{self, Faults};
 use berth_sim::{InjectedBug, Scope, Variant, fleet, guest_cluster, outage};
 use clap::{Parser, Subcommand};
@@ -109,6 +110,15 @@ enum Command {
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
+    /// Run a small site for years, with backups, updates and new VMs, and fail if its state or its work still grows after the first
+    Years {
+        /// Number of months of 30 days
+        #[arg(long, default_value_t = 37)]
+        months: usize,
+        /// Seed of all random decisions
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
     /// Show what an outage of hosts, racks or zones would do to a real cluster, from its backup
     Outage {
         #[command(flatten)]
@@ -154,6 +164,14 @@ fn main() -> Result<ExitCode> {
             let seconds = berth_sim::rollout::rollout_under_faults(hosts.into(), seed);
             writeln!(out, "the rollout over {hosts} hosts has ended after {seconds} virtual s")?;
             Vec::new()
+        }
+        Some(Command::Years { months, seed }) => {
+            let figures = years::run(months, seed);
+            for (number, month) in (1..).zip(&figures) {
+                let amounts = month.iter().map(|(name, amount)| format!("{name} {amount}"));
+                writeln!(out, "month {number}: {}", amounts.collect::<Vec<_>>().join(", "))?;
+            }
+            years::find_growth(&figures)
         }
         Some(Command::Outage { order: args, json }) => {
             let report = outage::run(&args)?;

@@ -2,6 +2,8 @@
 //!
 //! Every second, all guests must run, the controllers must have a majority, and a disruption budget must hold.
 
+pub mod years;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -143,6 +145,18 @@ pub fn renewal(seed: u64) {
     story.run_until("one is left", |story| reasons(story) == ["its eviction strategy allows no migration; restart it"]);
 }
 
+fn create_vm(number: usize) -> Operation {
+    Operation::CreateVm(Box::new(CreateVm {
+        labels: BTreeMap::from([("budget".into(), (number < BUDGET_VMS).to_string())]),
+        name: format!("vm-{number}"),
+        image: specs::IMAGE_NAME.into(),
+        performance: Some(Performance::Standard),
+        cpus: Some(1),
+        memory: Some(Bytes::mib(64).0),
+        ..CreateVm::default()
+    }))
+}
+
 impl Story {
     /// Version 1 runs with two VMs for each host, and version 2 has just been published.
     fn new(hosts: usize, seed: u64) -> Self {
@@ -175,15 +189,7 @@ impl Story {
             ..UpdateHost::default()
         });
         for number in 0..vm_count {
-            story.world.submit(Operation::CreateVm(Box::new(CreateVm {
-                labels: BTreeMap::from([("budget".into(), (number < BUDGET_VMS).to_string())]),
-                name: format!("vm-{number}"),
-                image: specs::IMAGE_NAME.into(),
-                performance: Some(Performance::Standard),
-                cpus: Some(1),
-                memory: Some(Bytes::mib(64).0),
-                ..CreateVm::default()
-            })));
+            story.world.submit(create_vm(number));
         }
         story.run_until("all VMs run", |story| story.world.checker.running_vm_count() == vm_count);
         story.vm_count = vm_count;

@@ -21,3 +21,10 @@ fn withdrawn_version_is_stopped_and_taken_back() {
 fn vms_on_an_old_qemu_are_renewed_or_have_a_reason() {
     rollout::renewal(1);
 }
+
+/// `./x sim years` runs three years.
+#[test]
+fn backups_of_replaced_vms_do_not_pile_up() {
+    let months = rollout::years::run(2, 1);
+    assert!(months[1]["backups"] < months[0]["backups"] * 12 / 10, "{months:?}");
+}

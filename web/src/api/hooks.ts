@@ -64,7 +64,7 @@ export function useRead<I extends DescMessage, O extends DescMessage>(
   });
 }
 
-/** The items of all pages of a list. Not for VMs, of which there can be too many. */
+/** The items of all pages of a list. Not for all VMs or backups, of which there can be too many. */
 export function useReadAll<I extends DescMessage, O extends DescMessage, T>(
   method: DescMethodUnary<I, O>,
   input: MessageInitShape<I> | undefined,
@@ -84,6 +84,27 @@ export function useReadAll<I extends DescMessage, O extends DescMessage, T>(
     ...queryOptions("all", method, input, options),
     queryFn: input ? ({ signal }) => readPages(input, signal) : skipToken,
     select: (pages) => pages.flatMap(itemsOf),
+  });
+}
+
+/** One page of a list that the controller searches. Its own pages may be empty, so this reads on until it has some rows. */
+export function useReadPage<I extends DescMessage, O extends DescMessage, T>(
+  method: DescMethodUnary<I, O>,
+  input: MessageInitShape<I> | undefined,
+  itemsOf: (page: MessageShape<O>) => readonly T[],
+  options: ReadOptions = {},
+): UseQueryResult<{ rows: readonly T[]; next: string }, ApiError> {
+  const readPage = async (first: MessageInitShape<I>, signal: AbortSignal) => {
+    for (let request = first; ;) {
+      const page = await send("read", method, request, { signal });
+      const [rows, next] = [itemsOf(page), "nextPageToken" in page ? String(page.nextPageToken) : ""];
+      if (rows.length > 0 || !next) return { rows, next };
+      request = { ...first, pageToken: next };
+    }
+  };
+  return useQuery({
+    ...queryOptions("page", method, input, options),
+    queryFn: input ? ({ signal }) => readPage(input, signal) : skipToken,
   });
 }
 

@@ -1,6 +1,6 @@
 export { call, stream, writeTo } from "./call";
 export { ApiError } from "./error";
-export { useAction, useRead, useReadAll, useSubmit } from "./hooks";
+export { useAction, useRead, useReadAll, useReadPage, useSubmit } from "./hooks";
 export type { Can } from "./rights";
 export { useCan, useProject, useProjects, useSession } from "./session";
 export { perform, type Step, step } from "./steps";

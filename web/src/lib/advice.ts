@@ -36,6 +36,7 @@ const PHRASES: readonly (readonly [RegExp, string])[] = [
   [/: --disk-size, or diskSize in a manifest/, ""],
   [/, by --class for a new disk or by 'berth volume move'/, ""],
   [/choose 'berth vm update --run-strategy always'/, "choose the run strategy Always"],
+  [/, with --without-memory/, ""],
   [/--smt whole-cores keeps/, "whole cores keep"],
   [/run 'berth pool update (\S+ )?--take-over'( for it)?/, "take the pool over"],
   [/with 'berth migration settings --migrate-external-after \w+', drains do that/, "drains can be set to do that"],

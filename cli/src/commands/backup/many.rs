@@ -1,6 +1,6 @@
 //! `berth backup restore-vms`. It takes only VMs that do not exist, so repeating it continues the work.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use berth_proto::v1;
 use berth_view::JobView;
@@ -11,10 +11,10 @@ use crate::args::backup::RestoreVms;
 use crate::args::common::JobWaitArgs;
 use crate::client::RequestKind;
 use crate::commands::confirm::confirm;
+use crate::commands::history::time_before;
 use crate::commands::request::{command_in, plain_write, send};
 use crate::commands::snapshot::service_client;
 use crate::commands::{Session, job, vm};
-use crate::duration::to_millis;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render::{self, counted};
@@ -47,13 +47,12 @@ pub(super) async fn restore(mut session: Session<'_>, args: RestoreVms) -> Resul
 }
 
 async fn fetch_plan(session: &mut Session<'_>, args: &RestoreVms) -> Result<RestorePlanView, Failure> {
-    let now = to_millis(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
     let request = v1::PlanRestoresRequest {
         consistency: session.consistency(),
         project: if args.all_projects { String::new() } else { session.global.project.clone() },
         selector: args.selector.clone().unwrap_or_default(),
         pool: args.pool.clone().unwrap_or_default(),
-        before_ms: args.older_than.map(|age| now.saturating_sub(age.0)),
+        before_ms: args.older_than.map(time_before),
         storage_class: args.class.clone().unwrap_or_default(),
         keep_volumes: args.keep_volumes,
         instant: args.instant,

@@ -102,7 +102,8 @@ async fn status(mut session: Session<'_>, all_projects: bool, only_overdue: bool
     let (mut vms, mut page_token) = (Vec::new(), String::new());
     let revision = loop {
         let (consistency, project) = (session.consistency(), project.clone());
-        let request = v1::ListSnapshotsRequest { consistency, project, page_size: 0, page_token, vm: String::new() };
+        let request =
+            v1::ListSnapshotsRequest { consistency, project, page_token, overdue: only_overdue, ..Default::default() };
         let answer = send!(session, &RequestKind::Read, service_client, list_vm_backups, request)?;
         vms.extend(
             answer.vms.into_iter().filter(|vm| !only_overdue || !vm.overdue.is_empty()).map(VmBackupsView::from),

@@ -74,6 +74,8 @@ pub(super) async fn run(mut session: Session<'_>, verb: ScheduleVerb, is_backup:
     let has_years =
         request.put_schedules.iter().filter_map(|schedule| schedule.retention).any(|rules| rules.yearly() > 0);
     machine_details::require_if(&mut session, has_years, "--keep-yearly").await?;
+    let has_expiry = request.put_schedules.iter().any(|schedule| schedule.keep_deleted_ms() > 0);
+    machine_details::require_if(&mut session, has_expiry, "--keep-deleted").await?;
     let (uid, revision) = (Some(pool.metadata.uid.clone()), Some(pool.metadata.revision));
     let WriteOptions { write, request_kind } = WriteOptions::new(None, uid, revision, list_command);
     let request = v1::UpdatePoolRequest { write: Some(write), name: pool.metadata.name.clone(), ..request };
@@ -106,6 +108,11 @@ fn changed(spec: ScheduleSpec, settings: &ScheduleSettings, project: String) -> 
         keep_weekly: settings.rules.keep_weekly.unwrap_or(spec.keep_weekly),
         keep_monthly: settings.rules.keep_monthly.unwrap_or(spec.keep_monthly),
         keep_yearly: settings.rules.keep_yearly.unwrap_or(spec.keep_yearly),
+        keep_deleted: settings
+            .rules
+            .keep_deleted
+            .or(spec.keep_deleted)
+            .filter(|_| !settings.rules.keep_deleted_forever),
         verify_every: settings.verify_every.or(spec.verify_every).filter(|_| !settings.no_verify),
         max_running: settings.max_running.unwrap_or(spec.max_running),
         bandwidth: settings.bandwidth.map(ByteAmount).or(spec.bandwidth),

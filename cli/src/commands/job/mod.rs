@@ -66,7 +66,7 @@ async fn list(session: &mut Session<'_>, all_projects: bool) -> Result<(), Failu
     let revision = loop {
         let (consistency, project) = (session.consistency(), project.clone());
         let request =
-            v1::ListJobsRequest { consistency, project, page_size: PAGE_SIZE, page_token, with_progress: false };
+            v1::ListJobsRequest { consistency, project, page_size: PAGE_SIZE, page_token, ..Default::default() };
         let answer = send!(session, &RequestKind::Read, service_client, list_jobs, request)?;
         jobs.extend(answer.jobs.into_iter().map(JobView::from));
         page_token = answer.next_page_token;

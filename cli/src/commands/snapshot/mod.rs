@@ -57,7 +57,7 @@ pub(super) async fn run_shared(
 ) -> Result<ExitStatus, Failure> {
     let project = session.global.project.clone();
     match verb {
-        SharedVerb::List(args) => list(&mut session, args, is_backup).await?,
+        SharedVerb::List { args, vm } => list(&mut session, args, vm, is_backup).await?,
         SharedVerb::Show { name } => {
             let snapshot = get(&mut session, &name).await?;
             session.print(&snapshot, |style| render::snapshot::show(&snapshot, style))?;
@@ -159,18 +159,27 @@ pub(super) async fn create(session: &mut Session<'_>, args: Create, kind: Kind) 
 async fn list(
     session: &mut Session<'_>,
     ListArgs { all_projects, filter }: ListArgs,
+    vm: Option<String>,
     is_backup: bool,
 ) -> Result<(), Failure> {
     let project = if all_projects { String::new() } else { session.global.project.clone() };
     let (mut snapshots, mut page_token) = (Vec::new(), String::new());
     let revision = loop {
         let (consistency, project) = (session.consistency(), project.clone());
-        let request =
-            v1::ListSnapshotsRequest { consistency, project, page_size: PAGE_SIZE, page_token, vm: String::new() };
+        let request = v1::ListSnapshotsRequest {
+            consistency,
+            project,
+            page_size: PAGE_SIZE,
+            page_token,
+            vm: vm.clone().unwrap_or_default(),
+            backup: Some(is_backup),
+            ..Default::default()
+        };
         let answer = send!(session, &RequestKind::Read, service_client, list_snapshots, request)?;
-        snapshots.extend(
-            answer.snapshots.into_iter().filter(|snapshot| snapshot.backup == is_backup).map(SnapshotView::from),
-        );
+        // Controllers of earlier releases ignore these filters.
+        let is_wanted =
+            |snapshot: &v1::Snapshot| snapshot.backup == is_backup && vm.as_ref().is_none_or(|vm| *vm == snapshot.vm);
+        snapshots.extend(answer.snapshots.into_iter().filter(is_wanted).map(SnapshotView::from));
         page_token = answer.next_page_token;
         if page_token.is_empty() {
             break answer.revision;
@@ -178,8 +187,10 @@ async fn list(
     };
     if snapshots.is_empty() && session.global.output == Output::Table {
         let place = if all_projects { "any project".into() } else { format!("project {project}") };
-        let noun = noun(is_backup);
-        session.printer.print_note(&format!("there are no {noun}s in {place}; create one with 'berth {noun} create'"));
+        let (noun, of_vm) = (noun(is_backup), vm.map(|vm| format!(" of VM {vm}")).unwrap_or_default());
+        session
+            .printer
+            .print_note(&format!("there are no {noun}s{of_vm} in {place}; create one with 'berth {noun} create'"));
     }
     retain_selected(session, &filter, &mut snapshots, |object| &object.metadata)?;
     let list = ListView::new("Snapshot", revision, snapshots);

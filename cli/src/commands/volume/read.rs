@@ -46,7 +46,14 @@ pub(in crate::commands) async fn fetch(
     let (mut volumes, mut page_token) = (Vec::new(), String::new());
     loop {
         let (consistency, project) = (session.consistency(), project.to_owned());
-        let request = v1::ListVolumesRequest { consistency, project, page_size: PAGE_SIZE, page_token, boot_disks };
+        let request = v1::ListVolumesRequest {
+            consistency,
+            project,
+            page_size: PAGE_SIZE,
+            page_token,
+            boot_disks,
+            text: String::new(),
+        };
         let answer = send!(session, &RequestKind::Read, service_client, list_volumes, request)?;
         // Controllers of release 0.1 ignore `boot_disks`.
         volumes

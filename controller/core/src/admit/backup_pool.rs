@@ -62,6 +62,8 @@ pub struct ScheduleRequest {
     pub retention: Retention,
     /// Whether the years of the retention stay those of the schedule which it replaces, for the same reason.
     pub keeps_years: bool,
+    /// None keeps that of the schedule which it replaces; 0 means for ever.
+    pub keeps_deleted: Option<Millis>,
     pub verify_every: Millis,
     pub max_running: u32,
     pub bandwidth: Bytes,
@@ -179,6 +181,7 @@ fn parse_schedule(
         time_zone,
         mut retention,
         keeps_years,
+        keeps_deleted,
         verify_every,
         max_running,
         bandwidth,
@@ -201,6 +204,7 @@ fn parse_schedule(
     if let Some(replaced) = replaced.filter(|_| keeps_years) {
         retention.yearly = replaced.retention.yearly;
     }
+    let keeps_deleted = keeps_deleted.or_else(|| replaced?.keeps_deleted).filter(|span| span.0 > 0);
     let every = if every == Millis(0) { BackupSchedule::DAY } else { every };
     let (verify_every, bandwidth) =
         ((verify_every.0 > 0).then_some(verify_every), (bandwidth.0 > 0).then_some(bandwidth));
@@ -211,6 +215,11 @@ fn parse_schedule(
         (vms.is_none() && !saves_state, "it saves neither VMs nor the state of the cluster"),
         (vms.is_none() && is_for_vms, "a project, verification and a bandwidth apply only to VMs, and it selects none"),
         (is_out_of_range(every) || verify_every.is_some_and(is_out_of_range), "an interval must be from 1m to 366d"),
+        (vms.is_none() && keeps_deleted.is_some(), "it selects no VMs, and so has no backups of deleted ones"),
+        (
+            keeps_deleted.is_some_and(|span| span < BackupSchedule::DAY),
+            "it must keep the backups of deleted VMs for at least 1d",
+        ),
         (at >= BackupSchedule::DAY, "its time must be from 00:00 to 23:59"),
         (max_running > MAX_RUNNING, "at most 500 backups can run at once"),
         (bandwidth.is_some_and(|limit| limit < MIN_BANDWIDTH), "the bandwidth must be at least 1MiB per second"),
@@ -225,6 +234,7 @@ fn parse_schedule(
             at,
             time_zone,
             retention,
+            keeps_deleted,
             verify_every,
             max_running,
             bandwidth,

@@ -87,7 +87,7 @@ pub(super) fn find_volume_by_name<'a>(
 }
 
 /// Finds a snapshot or backup by name, and checks the UID that the client expects.
-pub fn find_snapshot<'a>(view: &'a Cluster, target: &Target) -> Result<&'a Arc<Snapshot>, Error> {
+pub fn find_snapshot(view: &Cluster, target: &Target) -> Result<Arc<Snapshot>, Error> {
     let (project, name) = (parse_project(&target.project)?, parse_name("snapshot name", &target.name)?);
     let snapshot = view.snapshot(&project, &name).ok_or_else(|| {
         let message = format!("there is no snapshot or backup {name:?} in project {project:?}");

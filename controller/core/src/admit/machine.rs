@@ -27,17 +27,13 @@ pub(super) struct MachineChoice<'a> {
     rules: &'a Rules,
     /// The host of a placed VM, which must be able to start it again.
     own_host: Option<&'a Host>,
-    /// Without lost hosts of an earlier release, which may never return, and daemons that are still asking libvirt.
+    /// One of each kind.
     hosts: Vec<&'a Host>,
 }
 
 impl<'a> MachineChoice<'a> {
     pub(super) fn new(view: &'a Cluster, rules: &'a Rules, own_host: Option<&'a Host>) -> Self {
-        let counts = |host: &&Host| {
-            host.inventory.machines.can_migrate()
-                || host.liveness != Liveness::Lost && !host.inventory.has_release_0_4()
-        };
-        Self { view, rules, own_host, hosts: view.hosts.values().map(AsRef::as_ref).filter(counts).collect() }
+        Self { view, rules, own_host, hosts: one_of_each_kind(view, |_| true) }
     }
 
     /// `requested` is `host`, `cluster`, the name of a model, or nothing.
@@ -71,7 +67,9 @@ impl<'a> MachineChoice<'a> {
     /// The VM's own family of hosts, or else the largest.
     fn family(&self) -> Option<Vec<&'a Host>> {
         let mut families: BTreeMap<_, Vec<&Host>> = BTreeMap::new();
-        for host in self.permitted_hosts().into_iter().filter(|host| host.inventory.machines.can_migrate()) {
+        for host in
+            self.view.hosts.values().filter(|host| host.inventory.machines.can_migrate() && self.is_permitted(host))
+        {
             families.entry(family_of(host)).or_default().push(host);
         }
         match self.own_host {
@@ -133,8 +131,11 @@ impl<'a> MachineChoice<'a> {
     }
 
     fn permitted_hosts(&self) -> Vec<&'a Host> {
-        let is_own = |host: &Host| self.own_host.is_some_and(|own| own.uid() == host.uid());
-        self.hosts.iter().copied().filter(|host| is_own(host) || is_permitted_by_rules(host, self.rules)).collect()
+        one_of_each_kind(self.view, |host| self.is_permitted(host))
+    }
+
+    fn is_permitted(&self, host: &Host) -> bool {
+        self.own_host.is_some_and(|own| own.uid() == host.uid()) || is_permitted_by_rules(host, self.rules)
     }
 
     /// The default model if there is one. Otherwise the best of the VM's own family of hosts, or of the largest.
@@ -187,6 +188,18 @@ impl<'a> MachineChoice<'a> {
         Err(not_offered_error(format!("no host offers both the machine type {machine_type} and the CPU model {model}"))
             .hint("omit one of the two; 'berth host show' lists what a host offers"))
     }
+}
+
+/// Without lost hosts of an earlier release, which may never return, and daemons that are still asking libvirt.
+fn one_of_each_kind(view: &Cluster, is_wanted: impl Fn(&Host) -> bool) -> Vec<&Host> {
+    let can_migrate = |host: &Host| host.inventory.machines.can_migrate();
+    let firsts = view.hosts_by_kind().filter_map(|hosts| {
+        let mut started = hosts.take_while(|host| can_migrate(host) || !host.inventory.has_release_0_4());
+        started.find(|host| (can_migrate(host) || host.liveness != Liveness::Lost) && is_wanted(host))
+    });
+    let mut hosts: Vec<_> = firsts.collect();
+    hosts.sort_by_key(|host| host.uid());
+    hosts
 }
 
 fn not_offered_error(message: String) -> Error {

@@ -67,7 +67,7 @@ pub fn create_network(view: &Cluster, request: &CreateNetwork, random: u128) -> 
     };
     check_provider_subnets(&new)?;
     if let Transport::Routed { .. } = transport
-        && let Some(host) = view.hosts.values().find(|host| !host.inventory.has_release_0_4())
+        && let Some(host) = view.hosts_before_release_0_4().next()
     {
         return Err(invalid("routed", format!("host {} would masquerade; upgrade berth-hostd there", host.meta.name)));
     }

@@ -213,7 +213,7 @@ fn check_policy_network(view: &Cluster, project: &Name, spec: &PolicySpec, is_fo
     let Some(name) = &spec.network else {
         return if is_for_provider { Err(invalid("network", "name the provider network")) } else { Ok(()) };
     };
-    if is_for_provider && let Some(host) = view.hosts.values().find(|host| !host.inventory.has_release_0_4()) {
+    if is_for_provider && let Some(host) = view.hosts_before_release_0_4().next() {
         return Err(invalid("provider", format!("host {} would ignore it; upgrade berth-hostd there", host.meta.name)));
     }
     match view.network_by_name(project, name).map(|network| network.spec.provider()) {

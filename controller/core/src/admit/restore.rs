@@ -4,6 +4,7 @@
 //! repeat the user data; disks have their serial numbers; and the next backup continues the same series.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use berth_model::host::Liveness;
 use berth_model::storage::{Snapshot, SnapshotDisk, SnapshotVm};
@@ -39,12 +40,13 @@ pub struct RestoreOptions {
     pub is_instant: bool,
 }
 
-pub(crate) fn find_backup<'a>(view: &'a Cluster, target: &Target) -> Result<(&'a Snapshot, BackupRef), Error> {
+pub(crate) fn find_backup(view: &Cluster, target: &Target) -> Result<(Arc<Snapshot>, BackupRef), Error> {
     let backup = find_snapshot(view, target)?;
     if !backup.is_backup() {
         return Err(Error::invalid("BE-1007", format!("{:?} is a snapshot, and no backup", backup.meta.name)));
     }
-    Ok((backup, BackupRef { expect: target.precondition(), ..BackupRef::of(backup) }))
+    let reference = BackupRef { expect: target.precondition(), ..BackupRef::of(&backup) };
+    Ok((backup, reference))
 }
 
 /// A request to restore a backup that exists.
@@ -52,12 +54,12 @@ pub(crate) fn find_backup<'a>(view: &'a Cluster, target: &Target) -> Result<(&'a
 pub struct Restore<'a> {
     view: &'a Cluster,
     options: &'a RestoreOptions,
-    pub(crate) backup: &'a Snapshot,
+    pub(crate) backup: Arc<Snapshot>,
     reference: BackupRef,
     /// The only disk to restore, or the boot disk.
-    first_disk: &'a SnapshotDisk,
+    first_disk: SnapshotDisk,
     /// None for a single disk.
-    vm: Option<&'a SnapshotVm>,
+    vm: Option<SnapshotVm>,
     /// Of the new objects.
     project: Name,
 }
@@ -65,8 +67,9 @@ pub struct Restore<'a> {
 impl<'a> Restore<'a> {
     pub fn new(view: &'a Cluster, target: &Target, options: &'a RestoreOptions) -> Result<Self, Error> {
         let (backup, reference) = find_backup(view, target)?;
-        let vm = backup.vm.as_ref().filter(|_| options.volume.is_empty());
-        let first_disk = if vm.is_some() { &backup.disks[0] } else { find_snapshot_disk(backup, &options.volume)? };
+        let vm = backup.vm.clone().filter(|_| options.volume.is_empty());
+        let first_disk =
+            if vm.is_some() { &backup.disks[0] } else { find_snapshot_disk(&backup, &options.volume)? }.clone();
         if vm.is_none() && (options.keeps_volumes || options.is_halted || !options.networks.is_empty()) {
             return Err(Error::invalid("BE-1007", "networks, keep_volumes and halted apply only to a whole VM"));
         }
@@ -79,7 +82,7 @@ impl<'a> Restore<'a> {
 
     /// Whether it replaces the data of the originals.
     pub(crate) fn is_in_place(&self) -> bool {
-        let exists = match self.vm {
+        let exists = match &self.vm {
             Some(vm) => self.view.vms.contains_key(&vm.uid),
             None => self.view.volume(self.first_disk.volume).is_some(),
         };
@@ -118,7 +121,7 @@ impl<'a> Restore<'a> {
         };
         let command =
             |new: &Recreation, host| BackupCommand::Recreate(Box::new(Recreation { host, ..new.clone() })).into();
-        let Some(vm) = self.vm else {
+        let Some(vm) = &self.vm else {
             new.volumes.push(self.single_volume(original, fresh_uid)?);
             return Ok((command(&new, None), Vec::new()));
         };
@@ -265,7 +268,7 @@ impl<'a> Restore<'a> {
 
     /// A boot disk leaves its UID to its VM.
     fn single_volume(&self, original: &Original, fresh_uid: &dyn Fn() -> Uid) -> Result<SavedVolume, Error> {
-        let (disk, given) = (self.first_disk, &self.options.name);
+        let (disk, given) = (&self.first_disk, &self.options.name);
         let (uid, name) = match self.backup.vm.as_ref().filter(|vm| vm.uid.0 == disk.volume.0) {
             Some(vm) => (fresh_uid(), format!("{:.58}-boot", vm.name.as_str())),
             None => (self.uid_for(disk.volume.0, fresh_uid), disk.name.to_string()),

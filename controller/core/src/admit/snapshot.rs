@@ -63,7 +63,7 @@ pub fn restore_snapshot(
     takes_memory: bool,
     job: Uid,
 ) -> Result<Body, Error> {
-    let snapshot = super::find_snapshot(view, target)?;
+    let snapshot = &super::find_snapshot(view, target)?;
     let parts = if !volumes.is_empty() {
         let found = volumes.iter().map(|name| Ok(super::find_snapshot_disk(snapshot, name)?.volume));
         RestoredParts::Only(found.collect::<Result<BTreeSet<_>, Error>>()?.into_iter().collect())

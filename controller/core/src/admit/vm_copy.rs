@@ -42,7 +42,7 @@ pub fn clone_vm(view: &Cluster, request: &CloneVm, random: u128, seal: &dyn Seal
     let (original, content) = find_original(view, request)?;
     // The disks have the effects of the user data, and cloud-init would run it again in a new instance.
     let run = run_strategy.unwrap_or(original.run);
-    let mut spec = VmSpec { run, user_data: None, disks: Vec::new(), ..original.clone() };
+    let mut spec = VmSpec { run, user_data: None, disks: Vec::new(), ..original };
     spec.guest.remove_file_disks();
     spec.guest.renew_identity();
     devices::set_virtual_functions(view, &vm.project, &mut spec);
@@ -64,12 +64,12 @@ pub fn clone_vm(view: &Cluster, request: &CloneVm, random: u128, seal: &dyn Seal
     })
 }
 
-fn find_original<'a>(view: &'a Cluster, request: &CloneVm) -> Result<(&'a VmSpec, BootContent), Error> {
+fn find_original(view: &Cluster, request: &CloneVm) -> Result<(VmSpec, BootContent), Error> {
     let CloneVm { project, from_vm, from_snapshot, .. } = request;
     Ok(match (from_vm.is_empty(), from_snapshot.is_empty()) {
         (false, true) => {
             let original = find_vm(view, &Target::named(project, from_vm))?;
-            (&original.spec, BootContent::Vm(original.uid()))
+            (original.spec.clone(), BootContent::Vm(original.uid()))
         }
         (true, false) => {
             let snapshot = find_snapshot(view, &Target::named(project, from_snapshot))?;
@@ -77,7 +77,7 @@ fn find_original<'a>(view: &'a Cluster, request: &CloneVm) -> Result<(&'a VmSpec
                 Error::invalid("BE-1007", format!("{:?} is of one volume, and not of a VM", snapshot.meta.name))
                     .hint("'berth volume create --from-snapshot' makes a volume from it")
             })?;
-            (&original.spec, BootContent::Snapshot(snapshot.meta.name.clone()))
+            (original.spec.clone(), BootContent::Snapshot(snapshot.meta.name.clone()))
         }
         _ => return Err(Error::invalid("BE-1012", "name either a VM or a snapshot to copy")),
     })

@@ -100,7 +100,7 @@ fn find_content(view: &Cluster, request: &CreateVolume) -> Result<(VolumeContent
         }
         ("", volume, snapshot) => {
             let snapshot = find_snapshot(view, &named(snapshot))?;
-            let disk = find_snapshot_disk(snapshot, volume)?;
+            let disk = find_snapshot_disk(&snapshot, volume)?;
             let content = VolumeContent::Snapshot { name: snapshot.meta.name.clone(), volume: disk.volume };
             Ok((content, disk.spec.source.clone(), Some(disk.spec.size)))
         }

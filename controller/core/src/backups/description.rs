@@ -42,7 +42,7 @@ pub(crate) fn written_by(view: &Cluster, job: &Job, result: &JobResult) -> Optio
     let (JobAction::Snapshot { .. }, JobResult::Copied { disks, consistency }) = (&job.action, result) else {
         return None;
     };
-    let backup = view.snapshot_of_job(job).filter(|backup| backup.is_backup() && view.has_storage_recovery())?;
+    let backup = view.snapshot_of_job(job).filter(|backup| backup.is_backup() && view.has_storage_recovery())?.unpack();
     Some(backup.with_result(disks, consistency))
 }
 

@@ -2,6 +2,8 @@
 
 mod description;
 mod plan;
+mod queues;
+mod retention;
 mod scan;
 mod schedule;
 mod status;
@@ -16,8 +18,8 @@ pub(crate) use description::{describe, written_by};
 pub use plan::{PlannedRestore, RestoreSelection};
 pub(crate) use scan::{Next, Scan};
 pub(crate) use schedule::Scheduler;
-pub use status::{VmBackups, next_backup_at, schedules};
-pub(crate) use status::{all_schedules, is_overdue};
+pub(crate) use status::all_schedules;
+pub use status::{VmBackups, is_overdue, next_backup_at, schedules};
 pub use warnings::{
     backup_warning, etcd_backup_warning, guest_cluster_warning, pool_warning, unreported_hosts_warning,
     version_warning, vm_warning, withheld_pool_warnings,

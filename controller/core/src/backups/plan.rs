@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use berth_model::storage::Snapshot;
 use berth_model::vm::StartOrder;
-use berth_model::{Bytes, Millis, Name, Timestamp};
+use berth_model::{Bytes, Millis, Name, Timestamp, VmUid};
 use berth_state::Cluster;
+use berth_state::storage::PackedSnapshot;
 
 use crate::admit::RestoreOptions;
 
@@ -33,20 +34,22 @@ pub struct PlannedRestore {
 
 impl RestoreSelection {
     /// The newest good backup of each VM that no longer exists, and whose name no other has.
-    pub(crate) fn newest_backups<'a>(&'a self, view: &'a Cluster) -> Vec<&'a Snapshot> {
-        let is_wanted = |backup: &&Snapshot| {
+    pub(crate) fn newest_backups<'a>(&'a self, view: &'a Cluster) -> Vec<&'a PackedSnapshot> {
+        let is_wanted = |backup: &&PackedSnapshot| {
             backup.is_good()
                 && backup.backup_pool().is_some_and(|pool| self.pool.as_ref().is_none_or(|wanted| wanted == pool))
-                && self.before.is_none_or(|time| backup.meta.created_at < time)
+                && self.before.is_none_or(|time| backup.created_at < time)
         };
-        let all = view.snapshots_by_name(self.project.as_ref(), None).map(AsRef::as_ref).filter(is_wanted);
-        let mut all: Vec<_> = all.filter_map(|backup| Some((backup, backup.vm.as_ref()?))).collect();
-        all.sort_by_key(|(backup, _)| backup.meta.created_at);
-        // A VM may have had several names, and a name several VMs.
-        let by_uid: BTreeMap<_, _> = all.iter().map(|(backup, vm)| (vm.uid, backup.meta.uid)).collect();
-        all.retain(|(backup, vm)| by_uid[&vm.uid] == backup.meta.uid && !view.vms.contains_key(&vm.uid));
+        let is_in_project =
+            |backup: &&PackedSnapshot| self.project.as_ref().is_none_or(|project| project == backup.project());
+        let missing =
+            view.snapshots_by_volume().keys().map(|volume| VmUid(volume.0)).filter(|vm| !view.vms.contains_key(vm));
+        let newest = missing.filter_map(|vm| view.backups_of_vm(vm).filter(is_in_project).find(is_wanted));
+        let mut all: Vec<_> = newest.filter_map(|backup| Some((backup, backup.vm()?))).collect();
+        // A name may have had several VMs.
+        all.sort_by_key(|(backup, _)| backup.created_at);
         let mut by_name: BTreeMap<_, _> =
-            all.into_iter().map(|(backup, vm)| ((&backup.meta.project, &vm.name), backup)).collect();
+            all.into_iter().map(|(backup, vm)| ((backup.project(), &vm.name), backup)).collect();
         by_name.retain(|(project, name), _| view.vm_by_name(project, name).is_none());
         by_name.into_values().collect()
     }

@@ -1,27 +1,30 @@
 //! Finds the work of schedules. It follows from the backups that exist, so a new leader neither repeats nor skips any.
 //!
-//! A schedule looks only at the VMs that it selects. The backups of a VM that is deleted, or that a new cluster has not
-//! restored yet, stay.
+//! A schedule looks only at the VMs that it selects. The backups of a VM that a new cluster has not restored yet stay.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use berth_model::storage::{BackupFacts, BackupSchedule, Job, JobAction, Pool, Retention, Snapshot};
+use berth_model::storage::{BackupFacts, Job, JobAction};
 use berth_model::vm::Vm;
-use berth_model::{HostUid, Millis, Name, Timestamp, Uid, VmUid, VolumeUid};
+use berth_model::{HostUid, Millis, Name, Timestamp, Uid, VmUid};
 use berth_state::claims::Operation;
-use berth_state::storage::{BackupCommand, BackupRef, NewObject, SnapshotSource};
-use berth_state::time::MAX_ERROR;
+use berth_state::storage::{BackupCommand, NewObject, PackedSnapshot, SnapshotSource, SnapshotsByVolume};
+use berth_state::table::{Subset, Table, uncounted};
 use berth_state::{Body, Cluster};
 
 use super::hosts_of;
-use super::status::{all_schedules, due_time, is_made_by, made_by};
+use super::queues::{Queues, Selection};
+use super::retention::{expired, last_backups_of_lost_disks};
+use super::status::{all_schedules, is_made_by};
 
 /// Each attempt freezes the guest and may read all its disks.
 const RETRY_DELAY: Millis = Millis::seconds(900);
 /// What a backup has given way to gets this time to begin.
 const REST_AFTER_GIVING_WAY: Millis = Millis::seconds(30);
-/// The leader asks about each removal every few seconds.
-const MAX_REMOVALS: usize = 64;
+/// So many removals may run in a pool, and [`REMOVALS_PER_BACKUP`] for each backup that may, so that retention keeps up.
+const BASE_REMOVALS: usize = 64;
+const REMOVALS_PER_BACKUP: usize = 2;
 
 #[derive(Default)]
 pub(crate) struct Scheduler {
@@ -29,6 +32,11 @@ pub(crate) struct Scheduler {
     pub(crate) is_time_in_doubt: bool,
     /// Until when a failure is not followed by another attempt: by pool, schedule, and the UID of the VM or the backup.
     attempts: BTreeMap<(Uid, Name, Uid), Timestamp>,
+    /// By pool and schedule.
+    queues: BTreeMap<(Uid, Name), Queues>,
+    seen_vms: Table<VmUid, Arc<Vm>>,
+    seen_backups: SnapshotsByVolume,
+    jobs_that_gave_way: Subset<Uid, Arc<Job>>,
 }
 
 /// One look at all schedules.
@@ -46,28 +54,18 @@ struct Round<'a> {
     commands: Vec<Body>,
 }
 
-/// A schedule, and its VMs with the backups that it has made of them.
-struct Selection<'a> {
-    pool: &'a Pool,
-    name: &'a Name,
-    schedule: &'a BackupSchedule,
-    vms: Vec<(&'a Vm, Vec<&'a Snapshot>)>,
-}
-
 impl Scheduler {
     pub(crate) fn plan(&mut self, view: &Cluster, now: Timestamp, fresh_uid: &dyn Fn() -> Uid) -> Vec<Body> {
         // A clock that is set back must not prolong a delay.
         self.attempts.retain(|_, until| now < *until && until.since(now) <= RETRY_DELAY);
         let has_just_ended =
             |job: &Job| job.end.as_ref().is_some_and(|(at, _)| now.distance(*at) < REST_AFTER_GIVING_WAY);
-        let jobs = view
-            .storage
-            .jobs
-            .values()
-            .filter(|job| !job.gave_way_to.is_empty() && (job.is_running() || has_just_ended(job)));
+        let gave_way = self.jobs_that_gave_way.update(&view.storage.jobs, |job| !job.gave_way_to.is_empty());
+        let jobs = gave_way.values().filter(|job| job.is_running() || has_just_ended(job));
         let yielded: BTreeSet<VmUid> = jobs.filter_map(|job| job.vm).collect();
         // That is no failure, so it is made up as soon as the way is free.
         self.attempts.retain(|(_, _, subject), _| !yielded.contains(&VmUid(*subject)));
+        let (changed, mut earlier) = (self.take_changed_vms(view), std::mem::take(&mut self.queues));
         let backing_up = view.running_jobs().filter(|job| job.writes_backup());
         let mut round = Round {
             view,
@@ -76,48 +74,56 @@ impl Scheduler {
             attempts: &mut self.attempts,
             yielded,
             busy_hosts: backing_up.filter_map(|job| job.host).collect(),
-            in_use: view.running_jobs().filter_map(|job| Some(view.snapshot_of_job(job)?.meta.uid)).collect(),
+            in_use: view.running_jobs().filter_map(|job| Some(view.snapshot_of_job(job)?.uid)).collect(),
             commands: Vec::new(),
         };
         for (pool, name, schedule) in all_schedules(view) {
             if pool.backups.is_being_read || pool.is_withheld() || hosts_of(view, pool).next().is_none() {
                 continue;
             }
-            let vms = view.vms.values().filter(|vm| !vm.meta.is_deleting() && schedule.selects(&vm.meta));
-            let vms = vms.map(|vm| (&**vm, made_by(view, vm, pool, name).collect())).collect();
-            let selection = Selection { pool, name, schedule, vms };
+            let (key, selection) = ((pool.meta.uid, name.clone()), Selection { view, now, pool, name, schedule });
+            let mut queues = earlier.remove(&key).unwrap_or_default();
+            queues.update(selection, &changed);
+            debug_assert_eq!(
+                queues,
+                uncounted(|| {
+                    let mut rebuilt = Queues::default();
+                    rebuilt.update(selection, &changed);
+                    rebuilt
+                })
+            );
             if !self.is_time_in_doubt {
-                round.expire(&selection);
+                round.expire(&selection, &queues);
             }
-            round.back_up(&selection);
-            round.verify(&selection);
+            round.back_up(&selection, &queues);
+            round.verify(&selection, &queues);
+            self.queues.insert(key, queues);
         }
         round.commands
+    }
+
+    fn take_changed_vms(&mut self, view: &Cluster) -> BTreeSet<VmUid> {
+        let by_backups =
+            view.snapshots_by_volume().changes_since(&self.seen_backups).map(|(volume, ..)| VmUid(volume.0));
+        let changed = view.vms.changes_since(&self.seen_vms).map(|(vm, ..)| *vm).chain(by_backups).collect();
+        (self.seen_vms, self.seen_backups) = (view.vms.clone(), view.snapshots_by_volume().clone());
+        changed
     }
 }
 
 impl Round<'_> {
-    fn back_up(&mut self, selection: &Selection<'_>) {
+    fn back_up(&mut self, selection: &Selection<'_>, queues: &Queues) {
         let (view, due) = (self.view, selection.schedule.due_at(self.now));
-        let is_current = |backup: &&Snapshot| due_time(backup).is_some_and(|time| (due..=self.now).contains(&time));
-        // A damaged backup is followed by a second one, which repairs it; not by more, if the store damages them all.
-        let is_served = |backups: &[&Snapshot]| match backups.iter().copied().filter(is_current).collect::<Vec<_>>()[..]
-        {
-            [] => false,
-            [only] => only.damage.is_empty(),
-            _ => true,
-        };
-        let mut waiting: Vec<_> = selection.vms.iter().filter(|(_, backups)| !is_served(backups)).collect();
-        // If an interval is too short for all VMs, none is left out each time.
-        waiting.sort_by_cached_key(|(_, backups)| backups.first().map(|backup| backup.meta.created_at));
         let mut free = self.free_slots(selection, |job| matches!(job.action, JobAction::Snapshot { .. }));
         let is_quick = selection.pool.schedules_snapshots();
-        for (vm, _) in waiting {
+        for vm in queues.unsaved.in_order().filter_map(|(_, vm)| view.vms.get(&vm)) {
+            if free == 0 {
+                break;
+            }
             let Some(host) = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host)) else {
                 continue;
             };
-            let can_start = free > 0
-                && (is_quick || !self.busy_hosts.contains(&host.uid()))
+            let can_start = (is_quick || !self.busy_hosts.contains(&host.uid()))
                 && view.runs_tasks(host)
                 && view.pool_space(selection.pool, host).is_ok()
                 && vm.observed.is_some()
@@ -143,41 +149,52 @@ impl Round<'_> {
         }
     }
 
-    fn verify(&mut self, selection: &Selection<'_>) {
-        let Some(every) = selection.schedule.verify_every else { return };
-        let is_due = |backup: &&Snapshot| {
+    fn verify(&mut self, selection: &Selection<'_>, queues: &Queues) {
+        let free = self.free_slots(selection, |job| job.action == JobAction::Verify);
+        let can_begin = |backup: &&PackedSnapshot| {
             backup.is_good()
-                && !self.in_use.contains(&backup.meta.uid)
-                && backup.facts.verified_at.is_none_or(|time| self.now.distance(time) >= every)
+                && selection.is_verification_due(backup.verified_at)
+                && !self.in_use.contains(&backup.uid)
+                && !self.attempts.contains_key(&(selection.pool.meta.uid, selection.name.clone(), backup.uid))
         };
-        let mut due: Vec<_> = selection.vms.iter().flat_map(|(_, backups)| backups).copied().filter(is_due).collect();
-        due.sort_by_cached_key(|backup| (backup.facts.verified_at, std::cmp::Reverse(backup.meta.created_at)));
-        let mut free = self.free_slots(selection, |job| job.action == JobAction::Verify);
-        for backup in due {
-            if free > 0 && self.attempt(selection, backup.meta.uid) {
-                self.commands
-                    .push(BackupCommand::Verify { job: (self.fresh_uid)(), backup: BackupRef::of(backup) }.into());
-                free -= 1;
-            }
+        let vms = queues
+            .verifiable
+            .in_order()
+            .take_while(|((verified_at, _), _)| selection.is_verification_due(*verified_at));
+        let by_vm = vms.map(|(_, vm)| selection.backups_of(vm).into_iter().filter(can_begin).collect::<Vec<_>>());
+        let mut due: Vec<_> = by_vm.filter(|backups| !backups.is_empty()).take(free).flatten().collect();
+        due.sort_by_key(|backup| selection.turn_of(backup));
+        for backup in due.into_iter().take(free) {
+            self.attempt(selection, backup.uid);
+            self.commands.push(BackupCommand::Verify { job: (self.fresh_uid)(), backup: backup.to_ref() }.into());
         }
     }
 
-    fn expire(&mut self, selection: &Selection<'_>) {
-        let is_removal = |job: &Job| matches!(&job.action, JobAction::Delete { file } if file.pool == selection.pool.meta.name && file.layers.is_none());
-        let mut free = MAX_REMOVALS.saturating_sub(self.view.running_jobs().filter(|job| is_removal(job)).count());
-        for (vm, backups) in &selection.vms {
-            let Some(successor) = backups.iter().find(|backup| backup.is_good()) else { continue };
-            let spared = last_backups_of_lost_disks(self.view, vm, backups);
-            for backup in expired(selection.schedule, backups, self.now) {
-                if free > 0 && !spared.contains(&backup.meta.uid) && self.in_use.insert(backup.meta.uid) {
-                    self.commands.push(
-                        BackupCommand::Expire { backup: BackupRef::of(backup), successor: BackupRef::of(successor) }
-                            .into(),
-                    );
-                    free -= 1;
-                }
-            }
-        }
+    fn expire(&mut self, selection: &Selection<'_>, queues: &Queues) {
+        let Selection { view, now, pool, schedule, .. } = *selection;
+        let removed = view.running_jobs().filter_map(|job| job.deleted_file());
+        let running = removed.filter(|file| file.pool == pool.meta.name && file.layers.is_none()).count();
+        let writers: usize = pool.backups.schedules.values().map(|schedule| schedule.max_running as usize).sum();
+        let free = (BASE_REMOVALS + REMOVALS_PER_BACKUP * writers).saturating_sub(running);
+
+        let of_vms = queues.with_expired.in_order().filter_map(|((), vm)| view.vms.get(&vm)).flat_map(|vm| {
+            let backups = selection.backups_of(vm.uid());
+            let (successor, spared) = (
+                backups.iter().copied().find(|backup| backup.is_good()),
+                last_backups_of_lost_disks(view, vm, &backups),
+            );
+            let old = expired(schedule, &backups, now).into_iter().filter(move |backup| !spared.contains(&backup.uid));
+            old.filter_map(move |backup| {
+                Some((backup.uid, BackupCommand::Expire { backup: backup.to_ref(), successor: successor?.to_ref() }))
+            })
+        });
+        let is_over = |deleted_at: Timestamp| Some(view.certain_time().since(deleted_at)) >= schedule.keeps_deleted;
+        let deleted = queues.deleted.in_order().take_while(|(deleted_at, _)| is_over(*deleted_at));
+        let outlived =
+            deleted.flat_map(|(_, vm)| selection.backups_of(vm)).filter(|backup| view.has_outlived_its_vm(backup));
+        let of_deleted = outlived.map(|backup| (backup.uid, BackupCommand::ExpireAfterVm { backup: backup.to_ref() }));
+        let unused = of_vms.chain(of_deleted).filter(|(backup, _)| self.in_use.insert(*backup));
+        self.commands.extend(unused.take(free).map(|(_, command)| command.into()));
     }
 
     /// A job that waits for a lost host takes no slot.
@@ -201,58 +218,6 @@ impl Round<'_> {
         self.attempts.entry(key).or_insert(until);
         is_allowed
     }
-}
-
-/// The backups of a boot disk that has replaced one on a dead host do not have the data of that.
-fn last_backups_of_lost_disks(view: &Cluster, vm: &Vm, backups: &[&Snapshot]) -> Vec<Uid> {
-    let boot_disk = view.volumes.get(&VolumeUid(vm.meta.uid));
-    let Some(replacement) = boot_disk.filter(|disk| disk.meta.created_at > vm.meta.created_at) else {
-        return Vec::new();
-    };
-    let earlier = view.former_boot_disks(vm);
-    let losses = earlier.iter().chain([replacement]).map(|disk| disk.meta.created_at);
-    let last_before = |loss| backups.iter().find(|backup| backup.is_good() && backup.meta.created_at < loss);
-    losses.filter_map(last_before).map(|backup| backup.meta.uid).collect()
-}
-
-/// Those backups of one VM, which are sorted newest first, that need not stay (invariant: Retention keeps a good backup).
-///
-/// Damaged ones fill no place of a rule. They stay while an older good one does, because a backup may repair them.
-fn expired<'a>(schedule: &BackupSchedule, backups: &[&'a Snapshot], now: Timestamp) -> Vec<&'a Snapshot> {
-    let good: Vec<_> = backups.iter().copied().filter(|backup| backup.is_good()).collect();
-    // A backup has the entry time, and the leader's time at which it was due. If they do not fit, either may be the right one.
-    let entry_time = |backup: &Snapshot| backup.meta.created_at;
-    let leader_time = |backup: &Snapshot| {
-        due_time(backup).filter(|due| entry_time(backup).since(*due) > schedule.every).unwrap_or(backup.meta.created_at)
-    };
-    let latest = now.plus(MAX_ERROR);
-    let mut kept = kept_by_rules(schedule, &good, entry_time, latest);
-    kept.extend(kept_by_rules(schedule, &good, leader_time, latest));
-    let undated = good.iter().filter(|backup| leader_time(backup) > latest);
-    let verified = good.iter().find(|backup| schedule.verify_every.is_some() && backup.facts.verified_at.is_some());
-    kept.extend(undated.chain(verified).chain(good.first()).map(|backup| backup.meta.uid));
-    let oldest_kept = backups.iter().rposition(|backup| kept.contains(&backup.meta.uid));
-    let Some(oldest_kept) = oldest_kept.filter(|_| schedule.retention != Retention::default()) else {
-        return Vec::new();
-    };
-    let is_expired = |(index, backup): &(usize, &Snapshot)| {
-        backup.is_written() && !kept.contains(&backup.meta.uid) && (backup.is_good() || *index > oldest_kept)
-    };
-    backups.iter().copied().enumerate().filter(is_expired).map(|(_, backup)| backup).collect()
-}
-
-/// Backups with a time after `latest` are from a wrong clock, and fill no place of a rule.
-fn kept_by_rules(
-    schedule: &BackupSchedule,
-    backups: &[&Snapshot],
-    time_of: impl Fn(&Snapshot) -> Timestamp,
-    latest: Timestamp,
-) -> BTreeSet<Uid> {
-    let mut dated: Vec<_> = backups.iter().copied().filter(|backup| time_of(backup) <= latest).collect();
-    dated.sort_by_key(|backup| std::cmp::Reverse(time_of(backup)));
-    let times: Vec<_> = dated.iter().map(|backup| time_of(backup)).collect();
-    let kept = dated.iter().zip(schedule.retention.keeps(&times, &schedule.time_zone)).filter(|(_, is_kept)| *is_kept);
-    kept.map(|(backup, _)| backup.meta.uid).collect()
 }
 
 /// The name of a scheduled backup, such as `web-1-20260304-0200-k3f9`.

@@ -1,18 +1,19 @@
 //! Which backups each VM has.
 
 use berth_model::host::Liveness;
-use berth_model::storage::{BackupSchedule, Pool, Snapshot};
+use berth_model::storage::{BackupSchedule, Pool};
 use berth_model::vm::Vm;
-use berth_model::{Name, Timestamp};
+use berth_model::{Name, Timestamp, VmUid};
 use berth_state::Cluster;
 use berth_state::claims::Operation;
+use berth_state::storage::PackedSnapshot;
 
 #[derive(Debug)]
 pub struct VmBackups<'a> {
     pub good: usize,
     pub damaged: usize,
     /// The newest good one.
-    pub latest: Option<&'a Snapshot>,
+    pub latest: Option<&'a PackedSnapshot>,
     /// When a good one was last verified.
     pub verified_at: Option<Timestamp>,
     /// Pool and name of each schedule that selects the VM, and whether it lacks a recent good backup of it.
@@ -31,9 +32,9 @@ impl<'a> VmBackups<'a> {
         Self {
             waits_for: if schedules.is_empty() { None } else { obstacle(view, vm) },
             good: good().count(),
-            damaged: view.backups_of_vm(vm.uid()).filter(|backup| !backup.damage.is_empty()).count(),
+            damaged: view.backups_of_vm(vm.uid()).filter(|backup| !backup.damage().is_empty()).count(),
             latest: good().next(),
-            verified_at: good().filter_map(|backup| backup.facts.verified_at).max(),
+            verified_at: good().filter_map(|backup| backup.verified_at).max(),
             schedules,
         }
     }
@@ -58,22 +59,22 @@ fn obstacle(view: &Cluster, vm: &Vm) -> Option<String> {
 /// The backups that a schedule has made, newest first.
 pub(super) fn made_by<'a>(
     view: &'a Cluster,
-    vm: &Vm,
+    vm: VmUid,
     pool: &Pool,
     schedule: &Name,
-) -> impl Iterator<Item = &'a Snapshot> {
-    view.backups_and_scheduled_snapshots(vm.uid()).filter(move |backup| is_made_by(backup, pool, schedule))
+) -> impl Iterator<Item = &'a PackedSnapshot> {
+    view.snapshots_of_vm(vm).filter(move |backup| is_made_by(backup, pool, schedule))
 }
 
 /// Whether a schedule lacks a recent good backup or snapshot of a VM.
-pub(crate) fn is_overdue(
+pub fn is_overdue(
     view: &Cluster,
     vm: &Vm,
     (pool, name, schedule): (&Pool, &Name, &BackupSchedule),
     now: Timestamp,
 ) -> bool {
-    let good = made_by(view, vm, pool, name).filter(|backup| backup.is_good());
-    !good.filter_map(due_time).any(|due| schedule.is_recent(due, now))
+    let good = made_by(view, vm.uid(), pool, name).filter(|backup| backup.is_good());
+    !good.filter_map(PackedSnapshot::due_at).any(|due| schedule.is_recent(due, now))
 }
 
 /// Those of backups.
@@ -86,11 +87,7 @@ pub(crate) fn all_schedules(view: &Cluster) -> impl Iterator<Item = (&Pool, &Nam
     view.pools().flat_map(|pool| pool.backups.schedules.iter().map(move |(name, schedule)| (pool, name, schedule)))
 }
 
-pub(super) fn is_made_by(backup: &Snapshot, pool: &Pool, schedule: &Name) -> bool {
+pub(super) fn is_made_by(backup: &PackedSnapshot, pool: &Pool, schedule: &Name) -> bool {
     backup.backup_pool().map_or_else(|| pool.schedules_snapshots(), |name| *name == pool.meta.name)
-        && backup.facts.schedule.as_ref().is_some_and(|(name, _)| name == schedule)
-}
-
-pub(super) fn due_time(backup: &Snapshot) -> Option<Timestamp> {
-    backup.facts.schedule.as_ref().map(|(_, due)| *due)
+        && backup.schedule() == Some(schedule)
 }

@@ -1,5 +1,6 @@
 //! Schedules, scans and restores on a state, with a pool in memory.
 
+mod expiry;
 mod quick;
 
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ use berth_model::volume::DiskBus;
 use berth_model::{Bytes, Incarnation, Millis, Name, Timestamp, Uid};
 use berth_state::record::encode_saved_backup;
 use berth_state::restore::start_next_incarnation;
-use berth_state::storage::{BackupCommand, BackupRef, SnapshotSource, StorageCommand, VolumeContent};
+use berth_state::storage::{BackupCommand, BackupRef, PackedSnapshot, SnapshotSource, StorageCommand, VolumeContent};
 use berth_state::testing::migration::migrating_inventory;
 use berth_state::testing::storage::{create_snapshot, create_volume_in, daily_schedule, finish_job, put_schedule};
 use berth_state::testing::{World, create_project_command, delete_vm_command};
@@ -41,7 +42,7 @@ fn fresh_uid() -> Uid {
 
 /// All backups of the world, oldest first.
 fn backups(world: &World) -> Vec<Snapshot> {
-    let mut all: Vec<_> = world.cluster.backups_in(&name("vault")).cloned().collect();
+    let mut all: Vec<_> = world.cluster.backups_in(&name("vault")).map(PackedSnapshot::unpack).collect();
     all.sort_by_key(|backup| backup.meta.created_at);
     all
 }
@@ -410,7 +411,7 @@ fn days_kept_after_wrong_clock(is_set_back: bool) -> Vec<u64> {
     (0..3).for_each(|_| pass_day(&mut world));
     let day = |time: Timestamp| time.as_millis() / BackupSchedule::DAY.0;
     let backups = world.cluster.backups_of_vm(vm_uid(1));
-    backups.map(|backup| day(backup.facts.schedule.as_ref().unwrap().1) - day(NOW)).collect()
+    backups.map(|backup| day(backup.due_at().unwrap()) - day(NOW)).collect()
 }
 
 #[test]

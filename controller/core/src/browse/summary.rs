@@ -10,6 +10,7 @@ use berth_model::storage::{Job, JobAction, JobResult, PoolKind, PoolOnHost};
 use berth_model::{Meta, Millis, Name};
 use berth_state::Cluster;
 use berth_state::history::ObjectKind;
+use berth_state::storage::PackedSnapshot;
 
 use super::Index;
 use super::hosts::{Bookings, HostRow};
@@ -185,7 +186,7 @@ pub(super) fn summarise(index: &Index, reader: &Reader, project: Option<&Name>) 
         matches!(status.phase, GuestClusterPhase::Degraded | GuestClusterPhase::Failed)
             .then(|| Finding::in_project(&cluster.meta, status.message))
     })));
-    let damaged = view.storage.snapshots.values().filter_map(|backup| {
+    let damaged = view.damaged_backups().map(PackedSnapshot::unpack).filter_map(|backup| {
         let damage = backup.damage.values().next().filter(|_| shows(Right::VolumeRead, &backup.meta.project))?;
         Some(Finding::in_project(&backup.meta, damage.clone()))
     });

@@ -3,6 +3,8 @@
 //! Each run of three bytes in a text is hashed to one of a fixed number of sets. Only a text that is in the sets of all runs
 //! of a word can contain the word, so few texts have to be read.
 
+use berth_model::Name;
+
 use std::collections::BTreeMap;
 
 use super::bits::Bits;
@@ -26,8 +28,20 @@ impl SearchText {
         Ok(Self(text.split_whitespace().map(str::to_lowercase).collect()))
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
+    pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// For an object that is in no index.
+    pub fn finds<'a>(
+        &self,
+        project: &Name,
+        name: &Name,
+        labels: &BTreeMap<String, String>,
+        more: impl IntoIterator<Item = &'a Name>,
+    ) -> bool {
+        self.is_empty()
+            || self.matches(&format!("{project}/{name} {}", searchable(more.into_iter().map(Name::as_str), labels)))
     }
 
     pub(super) fn matches(&self, searchable: &str) -> bool {

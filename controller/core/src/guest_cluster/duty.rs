@@ -119,7 +119,7 @@ impl Duty for GuestClusters {
         if !std::mem::replace(&mut self.has_timer, true) {
             step.after(TICK, Event(None));
         }
-        let has_relays = view.hosts.values().all(|host| host.inventory.has_release_0_4());
+        let has_relays = view.hosts_before_release_0_4().next().is_none();
         let direct = (!has_relays).then(|| self.port.controller_endpoints());
         let authorities = view.authority.as_ref().and_then(|authority| authority.trusted_certificates());
         let authorities = digest_of(&authorities.unwrap_or_default());

@@ -39,7 +39,7 @@ impl Control {
         // Decided once, so that a request to create a VM never replaces the disks of one that has appeared since.
         let restore = restore?;
         let original =
-            if restore.is_in_place() { None } else { Some(self.read_original(hosts, view, restore.backup).await?) };
+            if restore.is_in_place() { None } else { Some(self.read_original(hosts, view, &restore.backup).await?) };
         let target = Target { expected_uid: restore.backup.meta.uid.to_string(), ..target.clone() };
         let (fresh_uid, warnings) = (|| Uid::from_bits(self.environment.random()), Mutex::new(Vec::new()));
         let admit = |view: &Cluster| {

@@ -375,7 +375,8 @@ fn assume_import_is_reported(trial: &mut Cluster, name: &Name) {
     if trial.hosts.values().any(|host| host.images.contains_key(&image.sha256)) {
         return;
     }
-    for (uid, mut host) in trial.hosts.clone() {
+    for (&uid, host) in &trial.hosts.clone() {
+        let mut host = Arc::clone(host);
         let verified = ImageOnHost::Verified { virtual_size: image.virtual_size };
         Arc::make_mut(&mut host).images.insert(image.sha256, verified);
         trial.hosts.insert(uid, host);

@@ -8,7 +8,7 @@ use berth_model::storage::{BackupAction, JobAction, Snapshot};
 use berth_model::vm::StartOrder;
 use berth_model::{Bytes, Millis, Name, Uid};
 use berth_planner::{Budget, PlacementResult, PlannerIndex};
-use berth_state::storage::StorageCommand;
+use berth_state::storage::{PackedSnapshot, StorageCommand};
 use berth_state::{Cluster, Rejection};
 
 use super::Control;
@@ -40,7 +40,7 @@ impl Control {
             return Err(Rejection::NotFound { kind: "pool".into(), name: name.to_string() }.into());
         }
         let mut backups = selection.newest_backups(view);
-        backups.retain(|backup| readable.contains(&backup.meta.project) && creatable.contains(&backup.meta.project));
+        backups.retain(|backup| readable.contains(backup.project()) && creatable.contains(backup.project()));
         backups.sort_by_key(|backup| backup.backup_pool());
         let (mut chosen, by_pool) =
             (Vec::new(), backups.chunk_by(|one, other| one.backup_pool() == other.backup_pool()));
@@ -66,10 +66,10 @@ impl Control {
         &self,
         hosts: &dyn Hosts,
         view: &Cluster,
-        backups: &[&Snapshot],
+        backups: &[&PackedSnapshot],
         selector: &Selector,
     ) -> Result<Vec<(PlannedRestore, Original)>, Error> {
-        let pool = &backups[0].disks[0].file.pool;
+        let pool = backups[0].backup_pool().expect("only backups are selected");
         let disks = backups.iter().filter_map(|backup| backup.backup_ids().next()).collect();
         let found = self.ask_pool(hosts, view, pool, BackupAction::Read { disks, with_seed: false }).await?.found;
         let mut originals: BTreeMap<_, _> = found
@@ -84,7 +84,7 @@ impl Control {
                 let order = StartOrder::of(&labels).ok().flatten();
                 chosen.push((
                     PlannedRestore {
-                        backup: backup.clone(),
+                        backup: backup.unpack(),
                         order,
                         data: Bytes(0),
                         duration: Millis(0),

@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::mpsc;
 
 use berth_model::Millis;
+use berth_state::Cluster;
 
 use super::duty::{Context, Duty, Step};
 use super::request::Request;
@@ -108,6 +109,10 @@ impl Turn {
         self.id
     }
 
+    pub fn duty_name(&self) -> &'static str {
+        self.duty.0.name()
+    }
+
     /// Whether the step runs in the leader's loop itself; see [`Duty::IS_URGENT`].
     pub fn is_urgent(&self) -> bool {
         self.duty.0.is_urgent()
@@ -131,6 +136,7 @@ impl AnyDuty {
         let (sender, receiver) = mpsc::channel();
         Self(Box::new(Runner {
             duty,
+            seen: None,
             has_started: false,
             sender,
             receiver,
@@ -148,6 +154,7 @@ impl fmt::Debug for AnyDuty {
 
 /// Hides the type of a duty's events.
 trait Runnable: Send {
+    fn name(&self) -> &'static str;
     fn is_urgent(&self) -> bool;
     fn is_busy(&self) -> bool;
     fn next_timer(&self) -> Option<Millis>;
@@ -158,6 +165,8 @@ trait Runnable: Send {
 struct Runner<D: Duty> {
     duty: D,
     has_started: bool,
+    /// For [`Duty::IS_CONCERNED`]. None if the next look must not be skipped.
+    seen: Option<Cluster>,
     /// Holds at most one reply for each request of the duty.
     sender: mpsc::Sender<D::Event>,
     receiver: mpsc::Receiver<D::Event>,
@@ -167,6 +176,11 @@ struct Runner<D: Duty> {
 }
 
 impl<D: Duty> Runnable for Runner<D> {
+    fn name(&self) -> &'static str {
+        let path = std::any::type_name::<D>().split('<').next().unwrap_or_default();
+        path.rsplit("::").next().unwrap_or_default()
+    }
+
     fn is_urgent(&self) -> bool {
         D::IS_URGENT
     }
@@ -188,18 +202,23 @@ impl<D: Duty> Runnable for Runner<D> {
 
     fn run(&mut self, context: Context<'_>, progress: &mut Progress) -> Vec<Request> {
         let mut step = Step::new(context, &self.sender);
-        step.wants_look = progress.wants_look;
         if !std::mem::replace(&mut self.has_started, true) {
             self.duty.start(&mut step);
         }
         for event in self.events.drain(..) {
             self.duty.handle(event, &mut step);
         }
+        self.seen.take_if(|_| step.wants_look);
+        step.wants_look |= progress.wants_look;
         if step.wants_look && progress.may_look && !self.duty.is_busy() {
             step.wants_look = false;
-            if !(D::RESTS_IN_SHUTDOWN && context.view.shutdown().is_some()) {
+            let is_concerned =
+                D::IS_CONCERNED.zip(self.seen.take()).is_none_or(|(check, seen)| check(&seen, context.view));
+            let is_resting = D::RESTS_IN_SHUTDOWN && context.view.shutdown().is_some();
+            if is_concerned && !is_resting {
                 self.duty.look(&mut step);
             }
+            self.seen = (D::IS_CONCERNED.is_some() && !is_resting && !step.wants_look).then(|| context.view.clone());
             progress.pause = Some(self.duty.pause(context.view));
         }
         progress.wants_look = step.wants_look;

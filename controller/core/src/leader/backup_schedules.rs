@@ -10,8 +10,7 @@ use crate::reconcile;
 
 /// How late a backup may start in a cluster in which nothing changes.
 const INTERVAL: Millis = Millis::seconds(5);
-/// A look visits every VM and every backup. So many of them add a millisecond to the pause after it.
-const OBJECTS_PER_MILLISECOND: usize = 50;
+const PAUSE: Millis = Millis(500);
 
 #[derive(Default)]
 pub(super) struct BackupSchedules {
@@ -33,6 +32,7 @@ impl Duty for BackupSchedules {
 
     fn look(&mut self, step: &mut Step<'_, Event>) {
         if all_schedules(step.view).next().is_none() {
+            self.scheduler = Scheduler::default();
             return;
         }
         if !std::mem::replace(&mut self.has_timer, true) {
@@ -62,8 +62,8 @@ impl Duty for BackupSchedules {
         self.is_proposing
     }
 
-    fn pause(&self, view: &Cluster) -> Millis {
-        Millis(500 + ((view.vms.len() + view.storage.snapshots.len()) / OBJECTS_PER_MILLISECOND) as u64)
+    fn pause(&self, _: &Cluster) -> Millis {
+        PAUSE
     }
 }
 

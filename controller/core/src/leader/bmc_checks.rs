@@ -38,6 +38,9 @@ pub(super) enum Event {
 impl Duty for BmcChecks {
     type Event = Event;
 
+    const IS_CONCERNED: Option<fn(&Cluster, &Cluster) -> bool> =
+        Some(|before, view| view.hosts.differs_in(&before.hosts, |host| &host.failover));
+
     fn look(&mut self, step: &mut Step<'_, Event>) {
         let view = step.view;
         self.checked_at.retain(|host, checked_at| checked_at.is_none() || view.hosts.contains_key(host));

@@ -29,6 +29,8 @@ pub(super) struct DirectorySync<L: DirectoryLink> {
     reports: HostReports,
     /// Whether reports have arrived that the directories do not show yet: they carry the keys of the hosts.
     has_new_reports: bool,
+    /// The state of the last look; none if something else has happened since, which the next decision must see.
+    decided: Option<Cluster>,
     is_awaiting_report: bool,
     elected_at: Millis,
     next_send_at: Millis,
@@ -54,6 +56,7 @@ impl<L: DirectoryLink> DirectorySync<L> {
             directories: Directories::default(),
             reports: HostReports::new(),
             has_new_reports: false,
+            decided: None,
             is_awaiting_report: false,
             elected_at: now,
             next_send_at: now,
@@ -66,6 +69,7 @@ impl<L: DirectoryLink> DirectorySync<L> {
         self.has_new_reports = false;
         self.streams.set_peers(network::peers_by_host(step.view, step.services.seal()));
         let changes = self.directories.update(&Arc::new(step.view.clone()), &self.reports);
+        self.decided.take_if(|_| changes.values().any(|change| change.rules.is_some() || change.hosts.is_some()));
         let messages = self.streams.send_changes(&self.directories, &changes);
         if messages > 0 {
             let pause = SEND_INTERVAL.max(Millis(PAUSE_PER_MESSAGE.0 * u64::from(messages)));
@@ -96,7 +100,10 @@ impl<L: DirectoryLink> Duty for DirectorySync<L> {
         if !std::mem::replace(&mut self.is_awaiting_report, true) {
             step.request(Request::AwaitDirectoryReport(step.reply(|()| Event::Reported)));
         }
-        let DirectoryInbox { opened, reports } = self.streams.link.take_inbox();
+        let DirectoryInbox { opened, mut reports } = self.streams.link.take_inbox();
+        // Hosts report after each new member, and then mostly the same.
+        reports.retain(|host, report| self.reports.get(host) != Some(report));
+        self.decided.take_if(|_| !reports.is_empty() || !opened.is_empty());
         let reporters: Vec<_> = reports.keys().cloned().collect();
         self.has_new_reports |= !reports.is_empty();
         self.reports.extend(reports);
@@ -106,6 +113,10 @@ impl<L: DirectoryLink> Duty for DirectorySync<L> {
         }
         for (host, stream) in opened {
             self.streams.open(host, stream, &self.directories, step.now);
+        }
+        if self.decided.replace(step.view.clone()).is_some_and(|before| !network::concerns_objects(&before, step.view))
+        {
+            return;
         }
         for host in self.streams.take_ended().iter().chain(&reporters).filter(|host| !self.streams.is_open(host)) {
             self.reports.remove(host);
@@ -117,6 +128,7 @@ impl<L: DirectoryLink> Duty for DirectorySync<L> {
     }
 
     fn handle(&mut self, event: Event, step: &mut Step<'_, Event>) {
+        self.decided.take_if(|_| !matches!(event, Event::Reported | Event::MaySend));
         match event {
             Event::Tick => step.after(IDLE_INTERVAL, Event::Tick),
             Event::Reported => self.is_awaiting_report = false,

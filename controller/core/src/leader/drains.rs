@@ -1,9 +1,12 @@
-//! The duty that brings drains forward. Without a drain, it reads one short list for each look and keeps nothing.
+//! The duty that brings drains forward.
 
-use berth_model::mobility::DrainState;
-use berth_model::{Millis, Timestamp, Uid};
+use std::sync::Arc;
+
+use berth_model::mobility::{Drain, DrainState};
+use berth_model::{HostUid, Millis, Timestamp, Uid};
 use berth_state::Body;
 use berth_state::drains::{DrainCommand, is_settled};
+use berth_state::table::Subset;
 
 use super::duty::{Duty, Step, check_accepted};
 use super::request::Proposed;
@@ -24,6 +27,7 @@ pub(super) struct Drains {
     is_clock_set: bool,
     proposals_in_flight: usize,
     is_pausing: bool,
+    unsettled: Subset<HostUid, Arc<Drain>>,
     has_timer: bool,
 }
 
@@ -39,8 +43,8 @@ impl Duty for Drains {
 
     fn look(&mut self, step: &mut Step<'_, Event>) {
         let view = step.view;
-        let mut drains = view.drains.values().filter(|drain| !is_settled(drain)).peekable();
-        if drains.peek().is_none() {
+        let drains = self.unsettled.update(&view.drains, |drain| !is_settled(drain));
+        if drains.is_empty() {
             self.memory = None;
             return;
         }
@@ -50,7 +54,7 @@ impl Duty for Drains {
         }
         // Duties read no wall clock. Any entry tells the time, also a review that changes nothing.
         if !self.is_clock_set
-            && let Some(drain) = drains.find(|drain| drain.state == DrainState::Running)
+            && let Some(drain) = drains.values().find(|drain| drain.state == DrainState::Running)
         {
             return self.propose(&[DrainCommand::Review { host: drain.host, waits: Vec::new() }.into()], step);
         }

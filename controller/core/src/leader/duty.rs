@@ -34,6 +34,9 @@ pub trait Duty: Send + 'static {
     /// Whether it looks for no new work while the cluster shuts down.
     const RESTS_IN_SHUTDOWN: bool = false;
 
+    /// For a duty whose looks visit all hosts: whether the change from the first state to the second is a reason for one.
+    const IS_CONCERNED: Option<fn(&Cluster, &Cluster) -> bool> = None;
+
     /// Is called once, before the first look.
     fn start(&mut self, _step: &mut Step<'_, Self::Event>) {}
 

@@ -20,6 +20,7 @@ use berth_model::host::{Host, Liveness};
 use berth_model::{HostUid, Millis, Name, Revision};
 use berth_planner::PlannerIndex;
 use berth_state::failover::FailoverCommand;
+use berth_state::table::Subset;
 use berth_state::{Body, Cluster};
 
 use super::duty::{Duty, Step};
@@ -52,6 +53,7 @@ pub(super) struct Fencing {
     last_tick_at: Option<Millis>,
     /// None while a confirmation is under way.
     next_confirmation_at: Option<Millis>,
+    guarded_or_fenced: Subset<HostUid, Arc<Host>>,
     read_count: usize,
     suspects: BTreeMap<HostUid, Suspect>,
     /// Filled only while a BMC may be needed.
@@ -89,14 +91,14 @@ impl Duty for Fencing {
     type Event = Event;
 
     fn look(&mut self, step: &mut Step<'_, Event>) {
-        if self.last_tick_at.is_none() && is_needed(step.view) {
+        if self.last_tick_at.is_none() && self.is_needed(step.view) {
             self.tick(step);
         }
     }
 
     fn handle(&mut self, event: Event, step: &mut Step<'_, Event>) {
         match event {
-            Event::Tick if is_needed(step.view) => self.tick(step),
+            Event::Tick if self.is_needed(step.view) => self.tick(step),
             Event::Tick => (self.last_tick_at, self.suspects) = (None, BTreeMap::new()),
             Event::Confirmed { asked_at } => {
                 if let Some(asked_at) = asked_at {
@@ -119,11 +121,6 @@ impl Duty for Fencing {
     }
 }
 
-fn is_needed(view: &Cluster) -> bool {
-    let has_work = |host: &Arc<Host>| host.failover.guard.is_some() || view.open_fence(host).is_some();
-    view.is_failover_active() || view.hosts.values().any(has_work)
-}
-
 const fn plus(time: Millis, span: Millis) -> Millis {
     Millis(time.0 + span.0)
 }
@@ -144,10 +141,19 @@ impl Fencing {
             listening_since: now,
             last_tick_at: None,
             next_confirmation_at: Some(now),
+            guarded_or_fenced: Subset::default(),
             read_count: 0,
             suspects: BTreeMap::new(),
             index: PlannerIndex::default(),
         }
+    }
+
+    fn is_needed(&mut self, view: &Cluster) -> bool {
+        let hosts = self
+            .guarded_or_fenced
+            .update(&view.hosts, |host| host.failover.guard.is_some() || host.failover.fence.is_some());
+        view.is_failover_active()
+            || hosts.values().any(|host| host.failover.guard.is_some() || view.open_fence(host).is_some())
     }
 
     fn tick(&mut self, step: &mut Step<'_, Event>) {

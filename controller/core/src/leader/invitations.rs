@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use berth_model::host::Liveness;
 use berth_model::{HostUid, Millis};
+use berth_state::Cluster;
 use berth_state::failover::FailoverCommand;
 
 use super::duty::{Duty, Step};
@@ -37,6 +38,9 @@ impl Invitations {
 
 impl Duty for Invitations {
     type Event = Event;
+
+    const IS_CONCERNED: Option<fn(&Cluster, &Cluster) -> bool> =
+        Some(|before, view| view.hosts.differs_in(&before.hosts, |host| host.liveness));
 
     fn look(&mut self, step: &mut Step<'_, Event>) {
         let (view, now, heard) = (step.view, step.now, step.services.last_heard());

@@ -306,7 +306,7 @@ impl Runner {
         if let JobResult::Failed { message } = &result {
             tracing::warn!(job = %job.meta.uid, "the job to {} failed: {message}", job.description);
         }
-        let unchecked_backups: Vec<_> = backups_to_check(step.view, job, &result).into_iter().cloned().collect();
+        let unchecked_backups = backups_to_check(step.view, job, &result);
         if unchecked_backups.is_empty() {
             finish(job, host, result, step);
             return false;

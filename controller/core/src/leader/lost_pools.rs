@@ -31,6 +31,14 @@ pub(super) struct Proposed;
 impl Duty for LostPools {
     type Event = Proposed;
 
+    const IS_CONCERNED: Option<fn(&Cluster, &Cluster) -> bool> = Some(|before, view| {
+        view.held_vms().next().is_some()
+            || view.info != before.info
+            || view.is_failover_active() != before.is_failover_active()
+            || !view.storage.pools_on_hosts.ptr_eq(&before.storage.pools_on_hosts)
+            || view.hosts.differs_in(&before.hosts, |host| host.liveness)
+    });
+
     fn look(&mut self, step: &mut Step<'_, Proposed>) {
         let (view, now) = (step.view, step.now);
         let since = |loss| (loss, self.lost_since.get(&loss).copied().unwrap_or(now));

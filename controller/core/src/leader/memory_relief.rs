@@ -13,6 +13,7 @@ use berth_model::{HostUid, Millis, VmUid};
 use berth_planner::PlannerIndex;
 use berth_planner::migration::MovePlanner;
 use berth_state::Cluster;
+use berth_state::table::Subset;
 
 use super::duty::{Duty, Step};
 use crate::rebalance::ProposalAdmission;
@@ -29,6 +30,7 @@ pub(super) struct MemoryRelief {
     /// When each host that is short was last searched, or had a migration.
     last_activity: BTreeMap<HostUid, Millis>,
     last_attempts: BTreeMap<VmUid, Millis>,
+    short: Subset<HostUid, Arc<Host>>,
     has_timer: bool,
 }
 
@@ -45,7 +47,7 @@ impl Duty for MemoryRelief {
 
     fn look(&mut self, step: &mut Step<'_, Event>) {
         let (view, now) = (step.view, step.now);
-        let short: Vec<&Arc<Host>> = view.hosts.values().filter(|host| is_short(host)).collect();
+        let short = self.short.update(&view.hosts, |host| is_short(host));
         self.last_activity.retain(|_, at| now.0 < at.0 + REST.0);
         self.last_attempts.retain(|_, at| now.0 < at.0 + VM_REST.0);
         if short.is_empty() {
@@ -56,7 +58,7 @@ impl Duty for MemoryRelief {
         }
         self.last_activity.extend(view.migrations_under_way().map(|migration| (migration.source, now)));
         let is_due = |host: &&Arc<Host>| !self.last_activity.contains_key(&host.uid()) && !has_queued_move(view, host);
-        let due: Vec<&Arc<Host>> = short.into_iter().filter(is_due).take(MAX_COMMANDS_PER_PROPOSAL).collect();
+        let due: Vec<&Arc<Host>> = short.values().filter(is_due).take(MAX_COMMANDS_PER_PROPOSAL).collect();
         if !due.is_empty() {
             self.relieve(&due, step);
         }

@@ -48,7 +48,8 @@ struct Pass {
 struct Marks {
     settings: CopySettings,
     backups: u64,
-    newest: Revision,
+    revision_sum: u64,
+    of_pool: Option<Revision>,
 }
 
 pub(super) enum Event {
@@ -152,12 +153,8 @@ impl Follower {
 
 /// A deleted backup counts until its files are gone.
 fn marks_of(view: &Cluster, settings: &CopySettings) -> Marks {
-    let written = || view.backups_in(&settings.source).filter(|backup| backup.is_written());
+    let (written, revision_sum) = view.count_backups_in(&settings.source);
     let deleted = view.running_jobs().filter_map(|job| job.deleted_file()).filter(|file| file.pool == settings.source);
     let of_pool = view.pool(&settings.source).map(|source| source.meta.revision);
-    Marks {
-        settings: settings.clone(),
-        backups: (written().count() + deleted.count()) as u64,
-        newest: written().map(|backup| backup.meta.revision).chain(of_pool).max().unwrap_or_default(),
-    }
+    Marks { settings: settings.clone(), backups: written + deleted.count() as u64, revision_sum, of_pool }
 }

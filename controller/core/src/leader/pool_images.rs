@@ -12,7 +12,7 @@ use berth_model::host::Host;
 use berth_model::image::Sha256Digest;
 use berth_model::storage::{ImageInPool, JobResult, Pool, PoolImageWork, PoolRef, Task, TaskStatus, Work};
 use berth_model::{HostUid, Millis, Uid};
-use berth_state::storage::{ImageNeed, StorageCommand};
+use berth_state::storage::{ImageNeed, PoolImageUse, StorageCommand};
 use berth_state::{Body, Cluster};
 
 use super::duty::{Duty, Step, check_accepted};
@@ -47,6 +47,7 @@ pub(super) struct PoolImages {
     pools: BTreeMap<Uid, PoolWork>,
     /// With the time at which they may have been upgraded.
     old_hosts: BTreeMap<HostUid, Millis>,
+    image_use: PoolImageUse,
 }
 
 struct PoolWork {
@@ -92,7 +93,7 @@ impl Duty for PoolImages {
 
     fn look(&mut self, step: &mut Step<'_, Event>) {
         let (view, now) = (step.view, step.now);
-        let mut needs = view.pool_image_needs();
+        let mut needs = self.image_use.needs(view);
         if !self.is_confirmed {
             if !needs.is_empty() && !std::mem::replace(&mut self.awaits_log, true) {
                 step.read(|result| Event::Read { is_confirmed: result.is_ok() });

@@ -45,11 +45,12 @@ struct Inputs {
 impl Inputs {
     fn of(view: &Cluster) -> Self {
         let alive_hosts = view.hosts.values().filter(|host| host.liveness == Liveness::Alive);
-        Self {
-            pools: view.pools().map(|pool| (pool.meta.uid, pool.meta.generation)).collect(),
-            alive_hosts: alive_hosts.map(|host| host.uid()).collect(),
-        }
+        Self { pools: pool_versions(view), alive_hosts: alive_hosts.map(|host| host.uid()).collect() }
     }
+}
+
+fn pool_versions(view: &Cluster) -> Vec<(Uid, Generation)> {
+    view.pools().map(|pool| (pool.meta.uid, pool.meta.generation)).collect()
 }
 
 struct Round {
@@ -74,6 +75,12 @@ pub(super) enum Event {
 
 impl Duty for Pools {
     type Event = Event;
+
+    const IS_CONCERNED: Option<fn(&Cluster, &Cluster) -> bool> = Some(|before, view| {
+        view.info != before.info
+            || pool_versions(view) != pool_versions(before)
+            || view.hosts.differs_in(&before.hosts, |host| host.liveness)
+    });
 
     /// A new leader has enough to do, and trusts what the last one found.
     fn start(&mut self, step: &mut Step<'_, Event>) {

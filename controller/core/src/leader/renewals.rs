@@ -1,19 +1,21 @@
 //! The duty that migrates VMs which run on an old QEMU. It never gives a VM up, but tries it less and less often.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use berth_model::host::Host;
 use berth_model::mobility::MigrationCause;
+use berth_model::vm::Vm;
 use berth_model::{Millis, VmUid};
 use berth_planner::PlannerIndex;
 use berth_planner::migration::MovePlanner;
 use berth_state::Cluster;
+use berth_state::table::Subset;
 use berth_state::updates::UpdateCommand;
 
 use super::duty::{Duty, Step};
 use crate::update::RenewalCheck;
 
-/// A look visits every VM.
 const INTERVAL: Millis = Millis::seconds(5);
 const FIRST_RETRY: Millis = Millis::seconds(60);
 /// Each attempt slows the guest down.
@@ -23,6 +25,7 @@ const LAST_RETRY: Millis = Millis::seconds(6 * 3600);
 pub(super) struct Renewals {
     /// When each VM was last tried, and the pause after that.
     attempts: BTreeMap<VmUid, (Millis, Millis)>,
+    outdated: Subset<VmUid, Arc<Vm>>,
     has_timer: bool,
 }
 
@@ -39,7 +42,8 @@ impl Duty for Renewals {
     fn look(&mut self, step: &mut Step<'_, Event>) {
         let (view, now) = (step.view, step.now);
         self.attempts.retain(|vm, _| view.vms.get(vm).is_some_and(|vm| vm.has_old_qemu()));
-        let mut outdated: Vec<_> = view.vms.values().filter(|vm| vm.has_old_qemu()).collect();
+        let outdated = self.outdated.update(&view.vms, |vm| vm.has_old_qemu());
+        let mut outdated: Vec<_> = outdated.values().collect();
         if outdated.is_empty() {
             return;
         }

@@ -181,13 +181,10 @@ impl<L: DirectoryLink> Streams<L> {
                 });
             }
         }
-        for (host, stream) in &mut self.hosts {
-            let is_carried =
-                |uid: &NetworkUid| directories.get(*uid).is_some_and(|network| network.carriers.contains(host));
-            for uid in stream.networks.iter().filter(|uid| !is_carried(uid)) {
+        for (host, uid) in directories.former_carriers() {
+            if self.hosts.get_mut(host).is_some_and(|stream| stream.networks.remove(uid)) {
                 messages.entry(host.clone()).or_default().removed.push(*uid);
             }
-            stream.networks.retain(is_carried);
         }
         let count = u32::try_from(messages.len()).unwrap_or(u32::MAX);
         let mut delay = Duration::ZERO;

@@ -6,9 +6,12 @@ use std::sync::Arc;
 
 use berth_model::host::Host;
 use berth_model::mobility::{Migration, MigrationState};
-use berth_model::network::{Directory, DirectoryChange, Member, Network, NetworkObject, TunnelEnd};
+use berth_model::network::{
+    Directory, DirectoryChange, Member, Network, NetworkObject, NetworkObjectKind, NetworkObjectSpec, TunnelEnd,
+};
 use berth_model::{Name, NetworkUid, Revision, VmUid};
 use berth_state::Cluster;
+use berth_state::table::Subset;
 use imbl::ordmap::DiffItem;
 
 use super::HostReports;
@@ -19,6 +22,12 @@ pub struct Directories {
     /// The state that they show.
     pub(super) view: Arc<Cluster>,
     networks: BTreeMap<NetworkUid, NetworkDirectory>,
+    /// Index: the networks of each carrier.
+    by_host: BTreeMap<Name, BTreeSet<NetworkUid>>,
+    /// The carriers that the last update has taken from their networks.
+    left: Vec<(Name, NetworkUid)>,
+    /// Their keys change without a change of the state.
+    encrypted: Subset<NetworkUid, Arc<Network>>,
 }
 
 #[derive(Debug)]
@@ -31,6 +40,7 @@ pub struct NetworkDirectory {
     pub rules_digest: u64,
     /// Part of `rules_digest`, so that an old report never confirms a change back to the rules that it is about.
     generations_digest: u64,
+    hosts_digest: u64,
     /// Sum over the members.
     members_digest: u64,
     members_by_host: BTreeMap<Name, u32>,
@@ -54,10 +64,12 @@ impl Directories {
 
     /// The networks that concern a host.
     pub fn carried_by<'a>(&'a self, host: &'a Name) -> impl Iterator<Item = (NetworkUid, &'a NetworkDirectory)> {
-        self.networks
-            .iter()
-            .filter(|(_, network)| network.carriers.contains(host))
-            .map(|(uid, network)| (*uid, network))
+        self.by_host.get(host).into_iter().flatten().map(|uid| (*uid, &self.networks[uid]))
+    }
+
+    /// The hosts that the last update has taken from a network, each with that.
+    pub fn former_carriers(&self) -> &[(Name, NetworkUid)] {
+        &self.left
     }
 
     /// Whether a newer state has a change that must not wait for others, because running guests lose packets until the
@@ -87,9 +99,15 @@ impl Directories {
     pub fn update(&mut self, view: &Arc<Cluster>, reports: &HostReports) -> BTreeMap<NetworkUid, DirectoryChange> {
         let before = std::mem::replace(&mut self.view, Arc::clone(view));
         let (mut vms, have_hosts_changed) = changed_vms(&before, view);
-        self.networks.retain(|uid, _| view.networks.contains_key(uid));
+        let (mut joined, mut left) = (Vec::new(), Vec::new());
+        for (uid, ..) in view.networks.changes_since(&before.networks).filter(|(_, _, network)| network.is_none()) {
+            left.extend(self.networks.remove(uid).into_iter().flat_map(|gone| gone.carriers).map(|host| (host, *uid)));
+        }
+        let mut affected = affected_networks(&before, view, &vms);
+        affected.extend(self.encrypted.update(&view.networks, |network| network.spec.is_encrypted()).keys());
+        let affected = affected.iter().filter_map(|uid| view.networks.get(uid));
         let mut changes = BTreeMap::new();
-        for network in view.networks.values().filter(|network| network.spec.virtual_functions().is_none()) {
+        for network in affected.filter(|network| network.spec.virtual_functions().is_none()) {
             let entry = self.networks.entry(network.uid()).or_insert_with(|| NetworkDirectory::new(network));
             let (rules, groups) = compile(view, network);
             if groups != entry.groups {
@@ -113,15 +131,31 @@ impl Directories {
             let have_hosts_changed = have_hosts_changed || migrating != entry.migrating_hosts;
             entry.migrating_hosts = migrating;
             if *change != DirectoryChange::default() || have_hosts_changed || is_encrypted {
-                entry.apply(
-                    change,
-                    view,
-                    reports.iter().filter(|_| is_encrypted).map(|(host, report)| (host, &report.public_key)),
-                );
+                let [came, went] = entry.apply(change);
+                if have_hosts_changed || is_encrypted || change.rules.is_some() || !came.is_empty() || !went.is_empty()
+                {
+                    change.hosts = entry.update_hosts(view, is_encrypted.then_some(reports));
+                }
+                entry.digest = hash_of((entry.rules_digest, entry.hosts_digest, entry.members_digest));
+                joined.extend(came.into_iter().map(|host| (host, *uid)));
+                left.extend(went.into_iter().map(|host| (host, *uid)));
             }
             *change != DirectoryChange::default()
         });
+        self.index_carriers(joined, left);
         changes
+    }
+
+    fn index_carriers(&mut self, joined: Vec<(Name, NetworkUid)>, left: Vec<(Name, NetworkUid)>) {
+        for (host, uid) in joined {
+            self.by_host.entry(host).or_default().insert(uid);
+        }
+        for (host, uid) in &left {
+            let mut networks = self.by_host.remove(host).unwrap_or_default();
+            networks.remove(uid);
+            self.by_host.extend((!networks.is_empty()).then(|| (host.clone(), networks)));
+        }
+        self.left = left;
     }
 
     /// An address may have gone from one VM to another, so all old members are removed before the new ones are added.
@@ -147,6 +181,35 @@ impl Directories {
     }
 }
 
+/// What rules and tunnels depend on.
+pub(super) fn facts_of(host: &Host) -> impl PartialEq {
+    let abilities =
+        (host.inventory.supports_tunnels(), host.inventory.has_release_0_3(), host.inventory.has_release_0_4());
+    (&host.address, host.liveness, is_lost(host), &host.meta.labels, abilities)
+}
+
+/// The networks whose directories may differ between two states. Objects and external addresses can affect those of all projects.
+fn affected_networks(before: &Cluster, view: &Cluster, vms: &BTreeSet<VmUid>) -> BTreeSet<NetworkUid> {
+    let migrating = view.mobility.migrations.versions_since(&before.mobility.migrations).map(|migration| &migration.vm);
+    let versions: Vec<_> =
+        vms.iter().chain(migrating).flat_map(|vm| [before, view].map(|state| state.vms.get(vm))).flatten().collect();
+    let projects: BTreeSet<_> = versions.iter().map(|vm| &vm.meta.project).collect();
+    let mut addresses = projects
+        .into_iter()
+        .flat_map(|project| view.network_objects_of(NetworkObjectKind::ExternalAddress, Some(project)));
+    if !view.network_objects.ptr_eq(&before.network_objects)
+        || !view.projects.ptr_eq(&before.projects)
+        || !view.guest_clusters.ptr_eq(&before.guest_clusters)
+        || view.hosts.differs_in(&before.hosts, |host| facts_of(host))
+        || addresses
+            .any(|object| matches!(&object.spec, NetworkObjectSpec::ExternalAddress(spec) if vms.contains(&spec.vm)))
+    {
+        return view.networks.keys().copied().collect();
+    }
+    let of_vms = versions.iter().flat_map(|vm| vm.all_nics()).map(|nic| nic.network);
+    view.networks.changes_since(&before.networks).map(|(uid, ..)| *uid).chain(of_vms).collect()
+}
+
 /// Both hosts of each migration that is under way, by the networks of its VM.
 fn migrating_hosts(view: &Cluster) -> BTreeMap<NetworkUid, BTreeSet<Name>> {
     let mut by_network: BTreeMap<NetworkUid, BTreeSet<Name>> = BTreeMap::new();
@@ -162,10 +225,7 @@ fn migrating_hosts(view: &Cluster) -> BTreeMap<NetworkUid, BTreeSet<Name>> {
 
 /// The VMs whose members may have changed, and whether a host has changed in a way that matters.
 fn changed_vms(before: &Cluster, after: &Cluster) -> (BTreeSet<VmUid>, bool) {
-    let key = |item| match item {
-        DiffItem::Add(uid, _) | DiffItem::Update { new: (uid, _), .. } | DiffItem::Remove(uid, _) => *uid,
-    };
-    let mut vms: BTreeSet<VmUid> = before.vms.diff(&after.vms).map(key).collect();
+    let mut vms: BTreeSet<VmUid> = after.vms.changes_since(&before.vms).map(|(uid, ..)| *uid).collect();
     let facts = |host: &Host| (host.address.clone(), is_lost(host), host.inventory.supports_tunnels());
     let mut have_hosts_changed = false;
     for item in before.hosts.diff(&after.hosts) {
@@ -187,6 +247,7 @@ impl NetworkDirectory {
             digest: 0,
             rules_digest: 0,
             generations_digest: 0,
+            hosts_digest: 0,
             members_digest: 0,
             members_by_host: BTreeMap::new(),
             migrating_hosts: BTreeSet::new(),
@@ -194,13 +255,8 @@ impl NetworkDirectory {
         }
     }
 
-    /// Applies a change of rules and members, and adds to it the change of hosts that follows.
-    fn apply<'a>(
-        &mut self,
-        change: &mut DirectoryChange,
-        view: &Cluster,
-        public_keys: impl Iterator<Item = (&'a Name, &'a String)>,
-    ) {
+    /// Applies a change of rules and members. Returns the hosts that have become carriers, and those that no longer are.
+    fn apply(&mut self, change: &DirectoryChange) -> [Vec<Name>; 2] {
         for (address, new) in &change.members {
             if let Some(old) = self.directory.members.get(address) {
                 self.members_digest = self.members_digest.wrapping_sub(hash_of((address, old)));
@@ -214,25 +270,30 @@ impl NetworkDirectory {
         self.members_by_host.retain(|_, count| *count > 0);
         self.directory.apply(change.clone());
         let announcers = self.directory.rules.announcements.iter().map(|announcement| &announcement.host);
-        self.carriers = self.members_by_host.keys().chain(announcers).chain(&self.migrating_hosts).cloned().collect();
+        let carriers = self.members_by_host.keys().chain(announcers).chain(&self.migrating_hosts).cloned().collect();
+        let earlier = std::mem::replace(&mut self.carriers, carriers);
+        self.rules_digest = hash_of((&self.directory.rules, self.generations_digest));
+        [self.carriers.difference(&earlier), earlier.difference(&self.carriers)].map(|hosts| hosts.cloned().collect())
+    }
+
+    /// Returns the ends of the tunnels if they have changed. `reports` have the keys for an encrypted network.
+    fn update_hosts(&mut self, view: &Cluster, reports: Option<&HostReports>) -> Option<BTreeMap<Name, TunnelEnd>> {
+        let key_of = |host: &Host| Some(reports?.get(&host.meta.name)?.public_key.clone());
 
         // A host of release 0.1 would let its guests send into the tunnels of others.
         let capable = self.carriers.iter().filter_map(|name| view.host_by_name(name));
-        let mut hosts: BTreeMap<Name, TunnelEnd> = capable
+        let hosts: BTreeMap<Name, TunnelEnd> = capable
             .filter(|host| host.inventory.supports_tunnels() && self.directory.rules.network.spec.is_overlay())
             .map(|host| {
-                (host.meta.name.clone(), TunnelEnd { address: without_port(&host.address), public_key: String::new() })
+                (
+                    host.meta.name.clone(),
+                    TunnelEnd { address: without_port(&host.address), public_key: key_of(host).unwrap_or_default() },
+                )
             })
             .collect();
-        for (host, key) in public_keys {
-            hosts.entry(host.clone()).and_modify(|end| end.public_key.clone_from(key));
-        }
-        if hosts != self.directory.hosts {
-            self.directory.hosts.clone_from(&hosts);
-            change.hosts = Some(hosts);
-        }
-        self.rules_digest = hash_of((&self.directory.rules, self.generations_digest));
-        self.digest = hash_of((self.rules_digest, &self.directory.hosts, self.members_digest));
+        self.hosts_digest = hash_of(&hosts);
+        let earlier = std::mem::replace(&mut self.directory.hosts, hosts);
+        (earlier != self.directory.hosts).then(|| self.directory.hosts.clone())
     }
 }
 

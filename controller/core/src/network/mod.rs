@@ -45,10 +45,23 @@ pub fn decide(
     led_for: Millis,
     controllers: &[IpAddr],
 ) -> Vec<Body> {
+    if view.network_objects.is_empty() {
+        return Vec::new();
+    }
     let needed = NeededAddresses::of_members(view, controllers);
     let is_waiting = led_for < RESTORE_PATIENCE && view.hosts.values().any(|host| host.awaiting_report_since.is_some());
     let moves = if is_waiting { Vec::new() } else { announcers::decide(view, reports, &needed) };
     // What was observed of an object is void after these.
     let commands = if moves.is_empty() { observe::decide(view, directories, reports, &needed) } else { moves };
     commands.into_iter().map(Body::from).collect()
+}
+
+/// Whether a change of the state may change what [`decide`] returns.
+pub fn concerns_objects(before: &Cluster, view: &Cluster) -> bool {
+    let has_objects = |project| view.network_objects_in(project).next().is_some();
+    !view.network_objects.ptr_eq(&before.network_objects)
+        || !view.drains.ptr_eq(&before.drains)
+        || !view.updates.machines.ptr_eq(&before.updates.machines)
+        || view.hosts.differs_in(&before.hosts, |host| (directories::facts_of(host), &host.conditions))
+        || view.vms.versions_since(&before.vms).any(|vm| has_objects(&vm.meta.project))
 }

@@ -82,7 +82,7 @@ fn may_go_on(view: &Cluster, current: &[Problem], old: &Problem) -> bool {
         // Its job may have been forgotten.
         (_, Some(vm)) if old.kind == Kind::BackupFailed.name() => {
             let oldest_job = view.storage.jobs.values().map(|job| job.meta.created_at).min();
-            !view.backups_of_vm(vm.uid()).any(|backup| backup.is_good() && Some(backup.meta.created_at) >= oldest_job)
+            !view.backups_of_vm(vm.uid()).any(|backup| backup.is_good() && Some(backup.created_at) >= oldest_job)
         }
         ("vm", Some(vm)) => crate::status::phase_of(view, vm) == VmPhase::Unknown,
         ("host", _) => is_silent(&old.object),

@@ -104,6 +104,8 @@ kinds! {
         "Mend what it reports, unless it is recovering.";
     CephNearlyFull: Warning, "ceph", 15, "runbooks/BerthCephNearlyFull", "Ceph is nearly full",
         "Add disks, or delete volumes.";
+    AuditLogNearlyFull: Warning, "cluster", 60, "operations/accounts", "the audit log is nearly full",
+        "Export it, and find the account that makes so many changes.";
     UpdateAvailable: Info, "cluster", 60, "runbooks/BerthUpdateAvailable", "an update is available",
         "Start a rollout.";
     UpdateStuck: Warning, "cluster", 5, "runbooks/BerthUpdateStuck", "the rollout does not go on",

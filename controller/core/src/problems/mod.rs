@@ -20,6 +20,7 @@ use crate::reader::Reader;
 
 /// So many of one kind are listed and announced one by one.
 pub const MAX_OF_KIND: usize = 100;
+const AUDIT_FULL_PERCENT: u32 = 80;
 
 /// The most urgent first. `observed` are those that the state does not show, such as the problems of controllers.
 pub fn find(view: &Cluster, observed: Vec<Problem>, now: Timestamp) -> Vec<Problem> {
@@ -28,6 +29,11 @@ pub fn find(view: &Cluster, observed: Vec<Problem>, now: Timestamp) -> Vec<Probl
     storage::find(view, now, &mut found);
     guests::find(view, now, &mut found);
     updates::find(view, now, &mut found);
+    let used = Some(view.audit_used_percent()).filter(|percent| *percent >= AUDIT_FULL_PERCENT);
+    found.extend(used.map(|percent| {
+        Kind::AuditLogNearlyFull
+            .of("", format!("{percent} % are used; at 100 %, changes are dropped before their time"))
+    }));
     let deliveries = view.notifications.iter().flat_map(|log| &log.deliveries);
     let failing = deliveries.filter(|(_, delivery)| !delivery.failure.is_empty());
     found.extend(failing.map(|(name, delivery)| Kind::ReceiverFails.of(name, &delivery.failure)));

@@ -6,6 +6,7 @@ use berth_model::problem::Problem;
 use berth_model::storage::JobResult;
 use berth_model::{Millis, Timestamp};
 use berth_state::Cluster;
+use berth_state::storage::PackedSnapshot;
 
 use super::{Kind, path};
 use crate::backups::{all_schedules, is_overdue};
@@ -29,7 +30,7 @@ pub(super) fn find(view: &Cluster, now: Timestamp, found: &mut Vec<Problem>) {
     for (pool, images) in view.missing_pool_images().into_iter().filter(|(_, images)| !images.is_empty()) {
         found.push(Kind::PoolIncomplete.of(pool, format!("missing images: {}", images.len())));
     }
-    for backup in view.storage.snapshots.values() {
+    for backup in view.damaged_backups().map(PackedSnapshot::unpack) {
         found.extend(backup.damage.values().next().map(|damage| Kind::BackupDamaged.of(path(&backup.meta), damage)));
     }
     found.extend(
@@ -104,9 +105,7 @@ fn of_jobs(view: &Cluster, now: Timestamp, found: &mut Vec<Problem>) {
                 let pool = job.copies.first().map(|copy| &copy.target.pool);
                 let mut good =
                     view.backups_of_vm(vm.uid()).filter(|backup| backup.is_good() && backup.backup_pool() == pool);
-                if pool.is_some_and(|pool| view.pool(pool).is_some())
-                    && !good.any(|backup| backup.meta.created_at >= *at)
-                {
+                if pool.is_some_and(|pool| view.pool(pool).is_some()) && !good.any(|backup| backup.created_at >= *at) {
                     found.push(Kind::BackupFailed.of(path(&vm.meta), message));
                 }
             }

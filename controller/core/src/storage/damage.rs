@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use berth_model::storage::{BackupCheck, DiskFile, Job, JobAction, JobResult, Pool, Snapshot};
+use berth_model::storage::{BackupCheck, DiskFile, Job, JobAction, JobResult, Pool};
 use berth_model::{Name, Uid};
-use berth_state::storage::StorageCommand;
+use berth_state::storage::{PackedSnapshot, StorageCommand};
 use berth_state::{Body, Cluster, Precondition};
 
 use super::secrets::{access_of_pool, secret_of_pool};
@@ -14,18 +14,18 @@ use super::text::limit_text;
 use crate::ports::{CallError, Seal};
 
 /// The backups whose series may have more or less known damage after a job with this result.
-pub(crate) fn backups_to_check<'a>(view: &'a Cluster, job: &'a Job, result: &JobResult) -> Vec<&'a DiskFile> {
+pub(crate) fn backups_to_check(view: &Cluster, job: &Job, result: &JobResult) -> Vec<DiskFile> {
     let has_failed = matches!(result, JobResult::Failed { .. });
     let verified = view.snapshot_of_job(job).filter(|_| job.action == JobAction::Verify);
-    let verified = verified.into_iter().flat_map(|backup| &backup.disks).map(|disk| &disk.file);
-    let read = job.copies.iter().filter_map(|copy| copy.source.as_ref()).chain(verified);
+    let verified = verified.into_iter().flat_map(PackedSnapshot::files);
+    let read = job.copies.iter().filter_map(|copy| copy.source.clone()).chain(verified);
     let read = read.filter(|file| has_failed && !job.is_cancelled || is_marked_damaged(view, &job.meta.project, file));
-    let written = job.copies.iter().map(|copy| &copy.target).filter(|_| !has_failed);
+    let written = job.copies.iter().map(|copy| copy.target.clone()).filter(|_| !has_failed);
     read.chain(written).filter(|file| file.series.is_some()).collect()
 }
 
 pub(crate) fn is_marked_damaged(view: &Cluster, project: &Name, file: &DiskFile) -> bool {
-    series_of(view, project, file).any(|(backup, id)| id == file.id && backup.damage.contains_key(&id))
+    series_of(view, project, file).any(|(backup, id)| id == file.id && backup.damage().contains_key(&id))
 }
 
 /// A question to a host about the backups in the series of one file.
@@ -61,11 +61,11 @@ impl DamageCheck {
             let mut damage = found.get(&id).cloned();
             if let Some(damage) = &mut damage {
                 limit_text(damage);
-                tracing::warn!(pool = %file.pool, backup = %backup.meta.name, damage, "a backup is damaged");
+                tracing::warn!(pool = %file.pool, backup = %backup.name, damage, "a backup is damaged");
             }
-            if backup.damage.get(&id) != damage.as_ref() && (damage.is_some() || !keeps_marks) {
-                let expect = Precondition { revision: damage.is_none().then_some(backup.meta.revision) };
-                let (project, name) = (project.clone(), backup.meta.name.clone());
+            if backup.damage().get(&id) != damage.as_ref() && (damage.is_some() || !keeps_marks) {
+                let expect = Precondition { revision: damage.is_none().then_some(backup.revision) };
+                let (project, name) = (project.clone(), backup.name.clone());
                 commands.push(StorageCommand::NoteDamage { project, name, file: id, damage, expect }.into());
             }
         }
@@ -82,11 +82,10 @@ fn series_of<'a>(
     view: &'a Cluster,
     project: &'a Name,
     file: &'a DiskFile,
-) -> impl Iterator<Item = (&'a Snapshot, Uid)> {
+) -> impl Iterator<Item = (&'a PackedSnapshot, Uid)> {
     let is_in_series =
         |other: &DiskFile| other.series.is_some() && other.series == file.series && other.pool == file.pool;
-    view.snapshots_by_name(Some(project), None).filter_map(move |backup| {
-        let disk = backup.disks.iter().find(|disk| is_in_series(&disk.file))?;
-        Some((&**backup, disk.file.id))
-    })
+    let of_volume = file.series.into_iter().flat_map(|series| view.snapshots_of_volume(series));
+    let own = of_volume.filter(move |backup| backup.project() == project);
+    own.filter_map(move |backup| Some((backup, backup.files().find(is_in_series)?.id)))
 }

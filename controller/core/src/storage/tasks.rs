@@ -6,12 +6,13 @@ use std::net::SocketAddr;
 use berth_model::host::{Host, Liveness};
 use berth_model::storage::{
     BackupOptions, CopyMode, CopyTask, DiskCopy, DiskFile, DiskLocation, DiskOwner, Job, JobAction, JobResult,
-    MergeTask, Peer, Snapshot, SnapshotConsistency, Work,
+    MergeTask, Peer, SnapshotConsistency, Work,
 };
 use berth_model::vm::GuestSupport;
-use berth_model::{Bytes, Millis, Name, Uid};
+use berth_model::{Bytes, HostUid, Millis, Name, Uid};
 use berth_state::Cluster;
 use berth_state::restore::may_be_complete_in_original;
+use berth_state::storage::PackedSnapshot;
 
 use super::text::limit_text;
 
@@ -56,7 +57,7 @@ pub(crate) fn job_task<'a>(
         }
         JobAction::Verify => {
             let backup = view.snapshot_of_job(job)?;
-            let disks = backup.disks.iter().map(|disk| view.locate(&disk.file)).collect::<Option<_>>()?;
+            let disks = backup.files().map(|file| view.locate(&file)).collect::<Option<_>>()?;
             return Some((host, Work::Verify { disks, bandwidth: bandwidth_of(view, backup) }));
         }
         JobAction::Snapshot { freeze } => CopyMode::PointInTime { freeze: *freeze },
@@ -87,7 +88,7 @@ pub(crate) fn job_task<'a>(
             is_snapshot: copy.target_volume.is_none(),
             parent: parents.remove(&copy.target.pool),
             backup: BackupOptions {
-                is_full: backup.is_some_and(|backup| backup.facts.is_full),
+                is_full: backup.is_some_and(|backup| backup.unpack().facts.is_full),
                 other_parents: parents.into_values().collect(),
                 bandwidth: backup.and_then(|backup| bandwidth_of(view, backup)),
             },
@@ -118,7 +119,8 @@ pub(crate) fn firmware_task<'a>(view: &'a Cluster, job: &Job) -> Option<(&'a Hos
     Some((host, Work::SaveFirmware { vm: vm.uid(), disk }))
 }
 
-/// A host that can open a file now, preferably one that has its image.
+/// A host that can open a file now, preferably one that has its image. The backups of each volume have their own first
+/// choice, so that all hosts share the removals.
 pub(crate) fn host_for_file<'a>(view: &'a Cluster, file: &DiskFile) -> Option<&'a Host> {
     let pool = view.pool(&file.pool)?;
     let can_open = |host: &&Host| {
@@ -128,7 +130,10 @@ pub(crate) fn host_for_file<'a>(view: &'a Cluster, file: &DiskFile) -> Option<&'
             && (file.layers.is_none() || host.inventory.has_release_0_4())
     };
     let lacks_image = |host: &&Host| file.image.is_some_and(|image| !host.images.contains_key(&image));
-    view.hosts.values().map(AsRef::as_ref).filter(can_open).min_by_key(lacks_image)
+    let first = file.host.unwrap_or_else(|| HostUid(file.series.map_or_else(|| Uid::from_bits(0), |series| series.0)));
+    let able =
+        || view.hosts.range(first..).chain(view.hosts.range(..first)).map(|(_, host)| host.as_ref()).filter(can_open);
+    able().find(|host| !lacks_image(host)).or_else(|| able().next())
 }
 
 /// The backups of a volume share their data, and a removal must not take what a running backup relies on. So jobs that
@@ -141,10 +146,8 @@ fn waits_for_series(view: &Cluster, job: &Job) -> bool {
         written.filter_map(|file| Some((file.pool.clone(), file.series?))).collect()
     };
     let (own, turn) = (series_of(job), |job: &Job| (!job.is_cancelled, job.meta.revision));
-    !own.is_empty()
-        && view
-            .running_jobs()
-            .any(|other| turn(other) < turn(job) && series_of(other).iter().any(|series| own.contains(series)))
+    let mut others = own.iter().flat_map(|(_, series)| view.jobs_in_series(*series));
+    others.any(|other| turn(other) < turn(job) && series_of(other).iter().any(|series| own.contains(series)))
 }
 
 fn replaced_disk(view: &Cluster, job: &Job, copy: &DiskCopy) -> Option<Uid> {
@@ -153,20 +156,18 @@ fn replaced_disk(view: &Cluster, job: &Job, copy: &DiskCopy) -> Option<Uid> {
 }
 
 /// For each pool: the ID of the latest backup in the series of `target`.
-fn latest_backups<'a>(view: &'a Cluster, job: &'a Job, target: &DiskFile) -> BTreeMap<&'a Name, Uid> {
-    if target.series.is_none() {
-        return BTreeMap::new();
-    }
-    let ready = view.snapshots_by_name(Some(&job.meta.project), None).filter(|snapshot| snapshot.is_written());
-    let files = ready.flat_map(|snapshot| snapshot.disks.iter().map(|disk| (&snapshot.meta, &disk.file)));
-    let mut same_series: Vec<_> = files.filter(|(_, file)| file.series == target.series).collect();
+fn latest_backups(view: &Cluster, job: &Job, target: &DiskFile) -> BTreeMap<Name, Uid> {
+    let of_volume = target.series.into_iter().flat_map(|series| view.snapshots_of_volume(series));
+    let mut ready: Vec<_> =
+        of_volume.filter(|backup| backup.is_written() && *backup.project() == job.meta.project).collect();
     // The revision alone would put an old backup last that was verified since.
-    same_series.sort_by_key(|(meta, _)| (meta.created_at, meta.revision));
-    same_series.into_iter().map(|(_, file)| (&file.pool, file.id)).collect()
+    ready.sort_by_key(|backup| (backup.created_at, backup.revision));
+    let same_series = ready.into_iter().flat_map(PackedSnapshot::files).filter(|file| file.series == target.series);
+    same_series.map(|file| (file.pool, file.id)).collect()
 }
 
-fn bandwidth_of(view: &Cluster, backup: &Snapshot) -> Option<Bytes> {
-    let (schedule, _) = backup.facts.schedule.as_ref()?;
+fn bandwidth_of(view: &Cluster, backup: &PackedSnapshot) -> Option<Bytes> {
+    let schedule = backup.schedule()?;
     view.pool(backup.backup_pool()?)?.backups.schedules.get(schedule)?.bandwidth
 }
 

@@ -44,7 +44,7 @@ pub(super) fn ready(view: &Cluster, kind: KubeKind, project: &Name, name: &str) 
         Some(stored) if stored.meta.is_deleting() => Err(waiting("is being deleted")),
         Some(stored) => {
             let snapshot = snapshot_of(view, stored).filter(|_| stored.progress.is_created);
-            snapshot.cloned().ok_or_else(|| waiting("is not ready"))
+            snapshot.ok_or_else(|| waiting("is not ready"))
         }
     }
 }

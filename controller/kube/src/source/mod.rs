@@ -130,7 +130,7 @@ impl Body {
 }
 
 /// The snapshot of a VolumeSnapshot or VirtualMachineSnapshot. One of `berth` may have its name instead.
-pub(crate) fn snapshot_of<'a>(view: &'a Cluster, stored: &KubeObject) -> Option<&'a Arc<Snapshot>> {
+pub(crate) fn snapshot_of(view: &Cluster, stored: &KubeObject) -> Option<Arc<Snapshot>> {
     view.snapshot(&stored.meta.project, &stored.name.parse().ok()?)
         .filter(|snapshot| snapshot.meta.uid == stored.meta.uid)
 }
@@ -342,7 +342,7 @@ impl Key {
                 (stored.is_some() || network.is_some()).then_some(Source::Network { stored, network })
             }
             Family::Stored(kind @ (KubeKind::VolumeSnapshot | KubeKind::VmSnapshot)) => {
-                stored(kind).map(|stored| Source::Snapshot { snapshot: snapshot_of(view, &stored).cloned(), stored })
+                stored(kind).map(|stored| Source::Snapshot { snapshot: snapshot_of(view, &stored), stored })
             }
             Family::Stored(kind) => stored(kind).map(Source::Stored).or_else(|| match kind {
                 KubeKind::ClusterInstancetype => {

@@ -212,10 +212,8 @@ impl Cluster {
         let placed_count = self.vms_on(uid).count();
         let volumes = self.volumes.values().filter(|volume| volume.host == Some(uid)).count();
         let snapshots = self
-            .storage
-            .snapshots
-            .values()
-            .filter(|snapshot| snapshot.disks.iter().any(|disk| disk.file.host == Some(uid)))
+            .snapshots_beside_disks(None, None)
+            .filter(|snapshot| snapshot.files().any(|file| file.host == Some(uid)))
             .count();
         let files = host.evictions.iter().filter(|eviction| eviction.is_for_volume()).count();
         let reason = if placed_count > 0 {

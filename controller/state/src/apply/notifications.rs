@@ -51,7 +51,8 @@ pub(super) fn update(cluster: &mut Cluster, changes: &mut Vec<Change>, command: 
         }
         SettingsCommand::PutSilence(_)
         | SettingsCommand::DeleteSilence { .. }
-        | SettingsCommand::SetSingleSignOn(_) => return,
+        | SettingsCommand::SetSingleSignOn(_)
+        | SettingsCommand::SetAuditRetention(_) => return,
     }
     forget_what_nobody_needs(cluster, &mut log);
     if cluster.notifications.as_deref() != Some(&log) {

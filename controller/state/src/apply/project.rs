@@ -82,7 +82,7 @@ pub(super) fn delete(
         .iter()
         .filter(|(_, amount)| *amount > 0)
         .map(|(resource, amount)| format!("{resource}: {}", resource.format_amount(*amount)))
-        .chain(cluster.snapshots_by_name(Some(name), None).next().map(|first| format!("snapshot {}", first.meta.name)))
+        .chain(cluster.snapshots_by_name(Some(name), None).next().map(|first| format!("snapshot {}", first.name)))
         .chain(
             cluster.guest_clusters_by_name(Some(name), None).map(|guest| format!("guest cluster {}", guest.meta.name)),
         )

@@ -35,6 +35,7 @@ pub(super) fn execute(
         receivers: [].into(),
         silences: Vec::new(),
         single_sign_on: None,
+        audit_retention: None,
     });
     let missing = |kind: &str, name: String| Rejection::NotFound { kind: kind.into(), name };
     let check_secret = |SecretRef { project, name }: &SecretRef| {
@@ -59,6 +60,7 @@ pub(super) fn execute(
                 .silences
                 .remove(position.ok_or_else(|| missing("silence for", format!("{kind} {object}").trim().into()))?);
         }
+        SettingsCommand::SetAuditRetention(span) => settings.audit_retention = Some(*span),
         SettingsCommand::SetSingleSignOn(None) => settings.single_sign_on = None,
         SettingsCommand::SetSingleSignOn(Some(provider)) => {
             if cluster.accounts.is_empty() {

@@ -8,6 +8,7 @@ use berth_model::mobility::{ClusterMobility, Drain, DrainState};
 use berth_model::storage::Snapshot;
 use berth_model::{Millis, Timestamp};
 
+use crate::storage::PackedSnapshot;
 use crate::{Change, Cluster, Outcome};
 
 pub(super) fn check(cluster: &mut Cluster, changes: &mut Vec<Change>, now: Timestamp, is_steady: bool) -> Outcome {
@@ -25,6 +26,7 @@ pub(super) fn check(cluster: &mut Cluster, changes: &mut Vec<Change>, now: Times
         correct_backups(cluster, changes, latest_date);
         correct_guest_nodes(cluster, changes, latest_date);
     }
+    cluster.expire_audit();
     Outcome::Done
 }
 
@@ -60,21 +62,20 @@ fn correct_suspension(cluster: &mut Cluster, changes: &mut Vec<Change>, wrong_ti
 
 fn correct_drains(cluster: &mut Cluster, changes: &mut Vec<Change>) {
     let now = cluster.last_entry_time;
-    for (host, drain) in cluster.drains.clone() {
+    for (host, drain) in &cluster.drains.clone() {
         if drain.state == DrainState::Running && now < drain.meta.created_at {
-            let mut drain = Drain::clone(&drain);
+            let mut drain = Drain::clone(drain);
             drain.deadline = now.plus(drain.deadline.since(drain.meta.created_at));
             (drain.meta.created_at, drain.state_since) = (now, now);
-            cluster.set_drain(changes, host, Some(drain));
+            cluster.set_drain(changes, *host, Some(drain));
         }
     }
 }
 
 /// A backup from the future would be the latest of its VM until then. The backups of each volume keep their order.
 fn correct_backups(cluster: &mut Cluster, changes: &mut Vec<Change>, latest_date: Timestamp) {
-    let is_misdated = |backup: &&Snapshot| backup.is_backup() && backup.meta.created_at > latest_date;
-    let all = cluster.storage.snapshots.values().map(AsRef::as_ref);
-    let mut misdated: Vec<Snapshot> = all.filter(is_misdated).cloned().collect();
+    let later = cluster.snapshots_by_name(None, None).filter(|backup| backup.created_at > latest_date);
+    let mut misdated: Vec<Snapshot> = later.filter(|backup| backup.is_backup()).map(PackedSnapshot::unpack).collect();
     let series = |backup: &Snapshot| backup.disks.first().and_then(|disk| disk.file.series);
     let due = |backup: &Snapshot| backup.facts.schedule.as_ref().map(|(_, due)| *due);
     misdated.sort_by_key(|backup| (series(backup), backup.meta.created_at, due(backup), backup.meta.revision));

@@ -294,6 +294,7 @@ pub(super) fn delete(
     }
     check_revision("VM", &vm.meta.name, vm.meta.revision, expect)?;
     claims::check(cluster.claims_on_vm(uid), Operation::Deletion)?;
+    storage::note_whether_vm_is_deleted(cluster, changes, vm.uid(), true);
     begin_deletion(cluster, changes, at, &vm);
     Ok(Outcome::Vm(uid))
 }

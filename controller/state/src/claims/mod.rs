@@ -141,7 +141,7 @@ impl Cluster {
     }
 
     pub fn claim_of_job<'a>(&'a self, job: &'a Job) -> Claim<'a> {
-        let is_scheduled = || self.snapshot_of_job(job).is_some_and(|backup| backup.facts.schedule.is_some());
+        let is_scheduled = || self.snapshot_of_job(job).is_some_and(|backup| backup.schedule().is_some());
         let operation = match job.action {
             JobAction::Snapshot { .. } | JobAction::Verify if is_scheduled() => Operation::ScheduledBackup,
             JobAction::Merge { .. } => Operation::ScheduledBackup,

@@ -9,6 +9,7 @@ use berth_model::{Name, Revision};
 use super::query::{HistoryError, ObjectKey, Query};
 use super::{ChangeRecord, ObjectKind, ObjectRef, StoredObject, decode_body};
 use crate::cluster::Cluster;
+use crate::kinds::SharedObject;
 use crate::record::RecordError;
 
 /// One change of an object. Revisions in the metadata are not set, and secrets are removed.
@@ -68,6 +69,7 @@ fn object_changes<T>(
     is_wanted: impl Fn(&ObjectChange<T>) -> bool,
 ) -> Result<(Vec<ObjectChange<T>>, bool), HistoryError> {
     let current = cluster.find_object(key.kind, key.project, key.name);
+    let current = current.as_ref().map(SharedObject::to_ref);
     let query = Query { object: Some(key), ..Query::default() };
     let mut uid = current.map(|current| current.meta().uid);
     let mut body = current.map(ObjectRef::encode_body);

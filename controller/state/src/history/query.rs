@@ -5,6 +5,7 @@ use berth_model::{Actor, Moment, Name, Revision};
 
 use super::{ChainError, ChangeRecord, History, ObjectKind, ObjectRef, StoredObject, VerifiedChain, decode_body};
 use crate::cluster::Cluster;
+use crate::kinds::SharedObject;
 use crate::record::{self, RecordError};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,12 +23,18 @@ pub struct Query<'a> {
     pub visible_to: Option<&'a Actor>,
     pub kind: Option<ObjectKind>,
     pub object: Option<ObjectKey<'a>>,
-    /// Name of an actor, such as `ada`, or role and name, such as `operator/ada`.
+    /// Name of an actor, such as `ada`, or role and name, such as `operator/ada`. The audit log is searched too.
     pub actor: Option<&'a str>,
     /// Only changes after this revision.
     pub after: Option<Revision>,
     /// Only changes up to this revision.
     pub until: Option<Revision>,
+    /// Only changes by accounts, and also those from before the history.
+    pub is_audit: bool,
+    /// Only changes of objects in this project.
+    pub project: Option<&'a Name>,
+    /// Only changes before this time.
+    pub before: Option<berth_model::Timestamp>,
 }
 
 /// An object at an earlier revision, without its secret.
@@ -86,6 +93,13 @@ fn check_revision_available(cluster: &Cluster, requested: Revision) -> Result<()
 }
 
 impl History {
+    /// Spares a later page the reading of all before it.
+    fn without_blocks_after(&self, until: Option<Revision>) -> Self {
+        let count =
+            self.blocks.iter().take_while(|block| until.is_none_or(|until| block.first_revision <= until)).count();
+        Self { blocks: self.blocks.take(count), ..self.clone() }
+    }
+
     /// Passes each record after `after` to `visit`, newest first, until it returns false.
     pub(crate) fn walk_newest_first(
         &self,
@@ -139,7 +153,14 @@ impl Query<'_> {
         let actor =
             self.actor.is_none_or(|selected| selected == record.actor.name || selected == record.actor.to_string());
         let kind = self.kind.is_none_or(|selected| selected == record.kind);
-        object && kind && actor && self.until.is_none_or(|until| record.revision <= until)
+        let project = self.project.is_none_or(|selected| record.kind.is_in_project() && *selected == record.project);
+        object
+            && kind
+            && actor
+            && project
+            && (!self.is_audit || record.is_by_account())
+            && self.before.is_none_or(|time| record.changed_at < time)
+            && self.until.is_none_or(|until| record.revision <= until)
     }
 }
 
@@ -149,28 +170,35 @@ pub fn list_changes(
     query: &Query<'_>,
     limit: usize,
 ) -> Result<(Vec<ChangeRecord>, bool), HistoryError> {
-    if let Some(after) = query.after {
-        check_revision_available(cluster, after)?;
+    match query.after {
+        Some(after) if query.is_audit && (cluster.audit.oldest_revision()..=cluster.revision).contains(&after) => {}
+        Some(after) => check_revision_available(cluster, after)?,
+        None => {}
     }
     let mut found = Vec::new();
     let mut more = false;
-    cluster.history.walk_newest_first(query.after.unwrap_or_default(), |record| {
-        if query.matches(&record) && query.is_visible(cluster, &record) {
-            more = found.len() == limit;
-            if !more {
-                found.push(record);
+    for history in
+        std::iter::once(&cluster.history).chain((query.is_audit || query.actor.is_some()).then_some(&cluster.audit))
+    {
+        history.without_blocks_after(query.until).walk_newest_first(query.after.unwrap_or_default(), |record| {
+            if query.matches(&record) && query.is_visible(cluster, &record) {
+                more = found.len() == limit;
+                if !more {
+                    found.push(record);
+                }
             }
-        }
-        !more
-    })?;
+            !more
+        })?;
+    }
     Ok((found, more))
 }
 
-/// Checks the chain of the history, and returns the link at this revision, or at the end.
+/// Checks the chains of the history and the audit log, and returns the link at this revision, or at the end.
 pub fn verify_chain(cluster: &Cluster, at: Option<Revision>) -> Result<VerifiedChain, HistoryError> {
     if let Some(at) = at {
         check_revision_available(cluster, at)?;
     }
+    super::verify_links(&cluster.audit, None)?;
     Ok(super::verify_links(&cluster.history, at)?)
 }
 
@@ -182,6 +210,7 @@ pub fn object_at(
 ) -> Result<Option<PastObject>, HistoryError> {
     check_revision_available(cluster, revision)?;
     let now = cluster.find_object(key.kind, key.project, key.name);
+    let now = now.as_ref().map(SharedObject::to_ref);
     let mut body = now.map(ObjectRef::encode_body);
     let mut object_revision = now.map(|current| current.meta().revision).unwrap_or_default();
     let (mut created_by, mut ended_by, mut broken) = (None, None, None);

@@ -44,6 +44,15 @@ macro_rules! object_kinds {
         #[derive(Clone, Copy, Debug)]
         pub(crate) enum ObjectRef<'a> { $($kind(&'a $model)),* }
 
+        /// An object of any kind, as the state hands it out.
+        pub(crate) enum SharedObject { $($kind(Arc<$model>)),* }
+
+        impl SharedObject {
+            pub(crate) fn to_ref(&self) -> ObjectRef<'_> {
+                match self { $(Self::$kind(object) => ObjectRef::$kind(object)),* }
+            }
+        }
+
         /// An object of any kind, as a snapshot or the history has it.
         #[derive(Clone, PartialEq, Eq, Debug)]
         pub enum StoredObject { $($kind(Box<$model>)),* }
@@ -153,27 +162,27 @@ macro_rules! object_kinds {
         }
 
         /// The objects of one row.
-        type Objects<'a> = Box<dyn Iterator<Item = ObjectRef<'a>> + 'a>;
+        type Objects<'a> = Box<dyn Iterator<Item = SharedObject> + 'a>;
 
         impl Cluster {
             /// The objects of each row, with their kind of record.
             pub(crate) fn objects_by_record_kind(&self) -> Vec<(u16, Objects<'_>)> {
                 let $cluster = self;
-                vec![$(($record, Box::new($all.map(|object| ObjectRef::$kind(object))) as Objects<'_>)),*]
+                vec![$(($record, Box::new($all.map(|object| SharedObject::$kind(Arc::<$model>::clone(&object)))) as Objects<'_>)),*]
             }
 
             /// The objects of all kinds.
-            pub(crate) fn objects(&self) -> impl Iterator<Item = ObjectRef<'_>> {
+            pub(crate) fn objects(&self) -> impl Iterator<Item = SharedObject> {
                 self.objects_by_record_kind().into_iter().flat_map(|(_, objects)| objects)
             }
 
             /// For objects of the cluster, `project` is the default project.
-            pub(crate) fn find_object(&self, kind: ObjectKind, $project: &Name, $name: &Name) -> Option<ObjectRef<'_>> {
+            pub(crate) fn find_object(&self, kind: ObjectKind, $project: &Name, $name: &Name) -> Option<SharedObject> {
                 let $cluster = self;
                 match kind {$(
                     ObjectKind::$kind $(($subkind))? => {
-                        let found: Option<&Arc<$model>> = $find;
-                        found.map(|object| ObjectRef::$kind(object))
+                        let found = $find;
+                        found.map(|object| SharedObject::$kind(Arc::<$model>::clone(&object)))
                     }
                 )*}
             }

@@ -33,7 +33,7 @@ const MAX_ENDED_MIGRATIONS: usize = 5000;
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Mobility {
     /// Those that have not ended, and the latest that have.
-    pub migrations: OrdMap<Uid, Arc<Migration>>,
+    pub migrations: crate::table::Table<Uid, Arc<Migration>>,
     pub policies: OrdMap<Name, Arc<MigrationPolicy>>,
     /// None until an operator has changed a setting.
     pub settings: Option<Arc<ClusterMobility>>,

@@ -47,6 +47,9 @@ mod kind {
     pub(super) const SNAPSHOT_PROPOSAL: u16 = 0x020b;
     pub(super) const SNAPSHOT_ACCESS_LOG: u16 = 0x0213;
     pub(super) const SNAPSHOT_POOLS_ON_HOST: u16 = 0x0219;
+    pub(super) const SNAPSHOT_AUDIT_START: u16 = 0x0236;
+    pub(super) const SNAPSHOT_AUDIT_BLOCK: u16 = 0x0237;
+    pub(super) const SNAPSHOT_AUDIT_RECORD: u16 = 0x0238;
     pub(super) const SNAPSHOT_END: u16 = 0x02ff;
     /// Within an encrypted value.
     pub(super) const SEED_DATA: u16 = 0x0501;

@@ -17,7 +17,7 @@ use super::{RecordError, VERSION, check_cluster_version, decode_record, invalid_
 use crate::cluster::Cluster;
 use crate::digest::{Checkpoint, Digest};
 use crate::history::{Block, History, Link};
-use crate::kinds::{ObjectKind, ObjectRef, StoredObject};
+use crate::kinds::{ObjectKind, ObjectRef, SharedObject, StoredObject};
 
 /// Version of the head at cluster version 1.
 const HEAD_VERSION: u16 = 2;
@@ -75,6 +75,8 @@ stored_struct! {
 }
 
 type StoredHead = (StoredSingleValues, StoredVerification);
+/// The last record that the audit log has dropped.
+type StoredAuditStart = (Revision, StoredLink);
 type StoredAccessLog = (String, access::AccessLogHead);
 /// A record of the history that is not in a sealed block yet.
 type StoredHistoryRecord = (Revision, Vec<u8>);
@@ -111,7 +113,7 @@ fn section<'a>(kind: u16, bodies: impl Iterator<Item = Vec<u8>> + 'a) -> Section
 }
 
 fn object_sections(cluster: &Cluster) -> impl Iterator<Item = Section<'_>> {
-    let encode_object = move |object: ObjectRef<'_>| match object {
+    let encode_object = move |object: SharedObject| match object.to_ref() {
         ObjectRef::Network(network) => {
             encode_network_in_snapshot(network.clone(), cluster.next_addresses.get(&network.uid()).copied())
         }
@@ -130,18 +132,32 @@ fn value_sections(cluster: &Cluster) -> Vec<Section<'_>> {
         .orphan_placements
         .iter()
         .map(|((host, _), placement)| values::encode_orphan_placement(*host, placement));
-    let blocks = cluster.history.blocks.iter().map(|block| encode::<StoredBlock, _>(Block::clone(block)));
-    let unsealed = cluster.history.unsealed_records.iter();
-    let unsealed = unsealed.map(|(revision, record)| encode::<StoredHistoryRecord, _>((*revision, record.to_vec())));
+    let audit = &cluster.audit;
+    let audit_start = (audit.base_link != Link::default())
+        .then(|| encode::<StoredAuditStart, _>((audit.complete_after, audit.base_link)));
     vec![
         section(kind::SNAPSHOT_ACCESS_LOG, access_logs),
         section(kind::SNAPSHOT_PROPOSAL, proposals),
         section(kind::SNAPSHOT_REQUEST, requests),
         section(kind::SNAPSHOT_POOLS_ON_HOST, pools),
         section(kind::SNAPSHOT_ORPHAN_PLACEMENT, orphans),
-        section(kind::SNAPSHOT_HISTORY_BLOCK, blocks),
-        section(kind::SNAPSHOT_HISTORY_RECORD, unsealed),
+        section(kind::SNAPSHOT_HISTORY_BLOCK, encode_blocks(&cluster.history)),
+        section(kind::SNAPSHOT_HISTORY_RECORD, encode_unsealed(&cluster.history)),
+        section(kind::SNAPSHOT_AUDIT_START, audit_start.into_iter()),
+        section(kind::SNAPSHOT_AUDIT_BLOCK, encode_blocks(audit)),
+        section(kind::SNAPSHOT_AUDIT_RECORD, encode_unsealed(audit)),
     ]
+}
+
+fn encode_blocks(history: &History) -> impl Iterator<Item = Vec<u8>> {
+    history.blocks.iter().map(|block| encode::<StoredBlock, _>(Block::clone(block)))
+}
+
+fn encode_unsealed(history: &History) -> impl Iterator<Item = Vec<u8>> {
+    history
+        .unsealed_records
+        .iter()
+        .map(|(revision, record)| encode::<StoredHistoryRecord, _>((*revision, record.to_vec())))
 }
 
 /// Reads the whole state until the end of `from`, and builds its indices.
@@ -237,9 +253,15 @@ fn insert_value(cluster: &mut Cluster, kind: u16, body: &[u8]) -> Result<(), Rec
             cluster.orphan_placements.insert((host, placement.vm), Arc::new(placement));
         }
         kind::SNAPSHOT_HISTORY_BLOCK => cluster.history.restore_block(decode_record::<StoredBlock, _>(kind, body)?),
-        kind::SNAPSHOT_HISTORY_RECORD => {
+        kind::SNAPSHOT_AUDIT_START => {
+            let (revision, link) = decode_record::<StoredAuditStart, _>(kind, body)?;
+            cluster.audit = History::starting_after(revision, link);
+        }
+        kind::SNAPSHOT_AUDIT_BLOCK => cluster.audit.restore_block(decode_record::<StoredBlock, _>(kind, body)?),
+        kind::SNAPSHOT_HISTORY_RECORD | kind::SNAPSHOT_AUDIT_RECORD => {
             let (revision, record): (_, Vec<u8>) = decode_record::<StoredHistoryRecord, _>(kind, body)?;
-            cluster.history.append_encoded(revision, record.into());
+            let history = if kind == kind::SNAPSHOT_AUDIT_RECORD { &mut cluster.audit } else { &mut cluster.history };
+            history.append_encoded(revision, record.into());
         }
         _ => return Err(RecordError::UnknownRecord { kind, version: VERSION }),
     }

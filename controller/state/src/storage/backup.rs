@@ -127,6 +127,10 @@ pub enum BackupCommand {
         backup: BackupRef,
         successor: BackupRef,
     },
+    /// The same for a backup whose VM was deleted long enough ago.
+    ExpireAfterVm {
+        backup: BackupRef,
+    },
     /// The leader has found a backup in the pool with this UID. It replaces the bare backups of its disks.
     Import {
         pool: Uid,
@@ -187,7 +191,7 @@ impl BackupCommand {
             Self::Verify { .. } => "VerifyBackup",
             Self::RestoreDisks { .. } => "RestoreBackup",
             Self::Recreate(_) => "RecreateFromBackup",
-            Self::Expire { .. } => "ExpireBackup",
+            Self::Expire { .. } | Self::ExpireAfterVm { .. } => "ExpireBackup",
             Self::Import { .. } => "ImportBackup",
             Self::Forget { .. } => "ForgetBackup",
             Self::NotePoolRead { .. } => "NotePoolRead",
@@ -220,6 +224,7 @@ impl BackupCommand {
         };
         Some(match self {
             Self::Expire { .. }
+            | Self::ExpireAfterVm { .. }
             | Self::Import { .. }
             | Self::Forget { .. }
             | Self::NotePoolRead { .. }
@@ -273,9 +278,13 @@ impl BackupCommand {
 }
 
 impl Cluster {
-    /// Visits all snapshots of the cluster.
-    pub fn backups_in<'a>(&'a self, pool: &'a Name) -> impl Iterator<Item = &'a Snapshot> {
-        self.storage.snapshots.values().map(AsRef::as_ref).filter(move |backup| backup.backup_pool() == Some(pool))
+    /// Whether its schedule no longer keeps a backup or snapshot of a deleted VM (invariant: A wrong clock deletes nothing).
+    pub fn has_outlived_its_vm(&self, backup: &super::PackedSnapshot) -> bool {
+        let pool = self.pool(backup.backup_pool().unwrap_or_else(|| &berth_model::storage::Pool::local().meta.name));
+        let schedule = pool.zip(backup.schedule()).and_then(|(pool, name)| pool.backups.schedules.get(name));
+        let end = schedule.and_then(|schedule| Some(backup.vm_deleted_at()?.plus(schedule.keeps_deleted?)));
+        end.is_some_and(|end| end <= self.certain_time())
+            && backup.vm().is_some_and(|vm| !self.vms.contains_key(&vm.uid))
     }
 
     /// For a restored state. These backups may have been completed since, and their jobs would overwrite them, or remove

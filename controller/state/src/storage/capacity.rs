@@ -9,20 +9,19 @@ use berth_model::{Bytes, HostUid, Name};
 
 use super::StorageIndex;
 use crate::mobility::spare_files;
+use crate::table::update_sum;
 use crate::{Cluster, VolumeObstacle};
 
 impl StorageIndex {
-    /// `change` wraps, so that the sum does not depend on the order, not even with invalid sizes.
     pub(super) fn book(&mut self, host: Option<HostUid>, pool: &Name, size: Bytes, change: fn(u64, u64) -> u64) {
-        let key = (host, pool.clone());
-        match change(self.booked.get(&key).map_or(0, |sum| sum.0), size.0) {
-            0 => self.booked.remove(&key),
-            sum => self.booked.insert(key, Bytes(sum)),
-        };
+        update_sum(&mut self.booked, (host, pool.clone()), size.0, change);
     }
 
     pub(crate) fn book_volume(&mut self, volume: &Volume, change: fn(u64, u64) -> u64) {
         self.book(volume.host, volume.storage.pool_name(), volume.spec.size, change);
+        if let Some(lun) = &volume.storage.device {
+            update_sum(&mut self.luns, lun.clone(), 1, change);
+        }
     }
 
     /// While its VM migrates, a local volume has two files.
@@ -55,7 +54,7 @@ impl Cluster {
     /// Total size of the disks in a pool, as this host sees it.
     pub fn booked_in_pool(&self, pool: &Pool, host: HostUid) -> Bytes {
         let key = ((!pool.spec.kind.is_shared()).then_some(host), pool.meta.name.clone());
-        self.storage.index.booked.get(&key).copied().unwrap_or_default()
+        Bytes(self.storage.index.booked.get(&key).copied().unwrap_or_default())
     }
 
     /// Capacity and free space of a pool on a host, or why the host cannot use it.

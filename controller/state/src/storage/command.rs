@@ -383,7 +383,7 @@ impl StorageCommand {
             }
             // It discards the present data.
             Self::RestoreSnapshot { project, name, .. } => {
-                let disks = cluster.snapshot(project, name).into_iter().flat_map(|snapshot| &snapshot.disks);
+                let disks = cluster.snapshot(project, name).into_iter().flat_map(|snapshot| snapshot.disks.clone());
                 let replacing = disks.flat_map(|disk| of_volume(disk.volume, Right::VolumeDelete));
                 in_project(project, &[Right::VolumeUpdate]).into_iter().chain(replacing).collect()
             }

@@ -72,7 +72,8 @@ impl Cluster {
         let images =
             vms.flat_map(|vm| self.required_images(vm)).chain(volumes.filter_map(|volume| volume.required_image()));
         let mut used: BTreeSet<_> = images.map(|image| image.sha256).collect();
-        used.extend(self.all_files().filter(|file| is_on_host(file.host)).filter_map(|file| file.image));
+        used.extend(self.files_under_way().filter(|file| is_on_host(file.host)).filter_map(|file| file.image));
+        used.extend(self.images_of_snapshots().filter(|(_, place, _)| is_on_host(*place)).map(|(_, _, image)| image));
         used.extend(self.images_of_migrations().filter(|(place, _)| is_on_host(Some(*place))).map(|(_, image)| image));
         let jobs = self.running_jobs().filter(|job| is_on_host(job.host));
         used.extend(jobs.flat_map(|job| job.files()).filter_map(|file| file.image));

@@ -20,10 +20,10 @@ impl Cluster {
         let volumes = self.volumes.values().filter(|volume| volume.host == here && !self.is_abandoned(volume));
         let volumes =
             volumes.map(|volume| format!("volume {} of project {}", self.volume_label(volume), volume.meta.project));
-        let snapshots = self.storage.snapshots.values();
+        let snapshots = self.snapshots_beside_disks(None, None);
         let snapshots = snapshots
-            .filter(|snapshot| snapshot.disks.iter().any(|disk| disk.file.host == here))
-            .map(|snapshot| format!("snapshot {} of project {}", snapshot.meta.name, snapshot.meta.project));
+            .filter(|snapshot| snapshot.files().any(|file| file.host == here))
+            .map(|snapshot| format!("snapshot {} of project {}", snapshot.name, snapshot.project()));
         let boot_disks = self
             .vms_with_disk_left_on(host)
             .map(|vm| format!("the former boot disk of VM {} of project {}", vm.meta.name, vm.meta.project));
@@ -98,16 +98,16 @@ impl Cluster {
         let volumes = self.volumes.values().filter(|volume| {
             volume.holder.is_none() && volume.required_image().is_some_and(|image| image.sha256 == digest)
         });
-        let snapshots = self.storage.snapshots.values();
-        let snapshots = snapshots.filter(|snapshot| snapshot.disks.iter().any(|disk| disk.file.image == Some(digest)));
-        let mut users = (vms.map(|vm| ("VM", &vm.meta)))
-            .chain(volumes.map(|volume| ("volume", &volume.meta)))
-            .chain(snapshots.map(|snapshot| ("snapshot", &snapshot.meta)));
-        let Some((kind, first)) = users.next() else { return format!("image {name}") };
+        let snapshots = self.snapshots_beside_disks(None, None);
+        let snapshots = snapshots.filter(|snapshot| snapshot.files().any(|file| file.image == Some(digest)));
+        let mut users = (vms.map(|vm| ("VM", &vm.meta.project, &vm.meta.name)))
+            .chain(volumes.map(|volume| ("volume", &volume.meta.project, &volume.meta.name)))
+            .chain(snapshots.map(|snapshot| ("snapshot", snapshot.project(), &snapshot.name)));
+        let Some((kind, project, first)) = users.next() else { return format!("image {name}") };
         let others = match users.count() {
             0 => String::new(),
             count => format!(" and {count} more"),
         };
-        format!("image {name} (needed by {kind} {} of project {}{others})", first.name, first.project)
+        format!("image {name} (needed by {kind} {first} of project {project}{others})")
     }
 }

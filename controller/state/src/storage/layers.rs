@@ -6,11 +6,12 @@
 use std::collections::BTreeSet;
 
 use berth_model::host::Host;
-use berth_model::storage::{DiskFile, Job, Snapshot, SnapshotDisk};
+use berth_model::storage::{DiskFile, Job, SnapshotDisk};
 use berth_model::volume::Volume;
 use berth_model::{Bytes, Name, Uid, VolumeUid};
 use imbl::OrdMap;
 
+use super::PackedSnapshot;
 use crate::claims::Operation;
 use crate::mobility::spare_files;
 use crate::{Cluster, VolumeObstacle};
@@ -29,10 +30,9 @@ impl TreeIndex {
         update(&mut self.volumes, before.and_then(entry), after.and_then(entry));
     }
 
-    pub(super) fn update_snapshot(&mut self, before: Option<&Snapshot>, after: Option<&Snapshot>) {
-        let entries = |snapshot: &Snapshot| -> Vec<_> {
-            let trees = snapshot.disks.iter().filter_map(|disk| disk.file.tree());
-            trees.map(|tree| (tree, (snapshot.meta.project.clone(), snapshot.meta.name.clone()))).collect()
+    pub(super) fn update_snapshot(&mut self, before: Option<&PackedSnapshot>, after: Option<&PackedSnapshot>) {
+        let entries = |snapshot: &PackedSnapshot| -> Vec<_> {
+            snapshot.files().filter_map(|file| Some((file.tree()?, snapshot.key()))).collect()
         };
         update(&mut self.snapshots, before.into_iter().flat_map(entries), after.into_iter().flat_map(entries));
     }
@@ -68,10 +68,10 @@ impl Cluster {
     }
 
     /// Each with its disk in that tree.
-    pub fn snapshots_in_tree(&self, tree: Uid) -> impl Iterator<Item = (&Snapshot, &SnapshotDisk)> {
+    pub fn snapshots_in_tree(&self, tree: Uid) -> impl Iterator<Item = (&PackedSnapshot, SnapshotDisk)> {
         self.storage.index.trees.snapshots.get(&tree).into_iter().flatten().filter_map(move |key| {
             let snapshot = self.storage.snapshots.get(key)?;
-            Some((&**snapshot, snapshot.disks.iter().find(|disk| disk.file.tree() == Some(tree))?))
+            Some((&**snapshot, snapshot.unpack().disks.into_iter().find(|disk| disk.file.tree() == Some(tree))?))
         })
     }
 
@@ -97,9 +97,10 @@ impl Cluster {
 
     /// Whether every host that can open what this one writes into a pool knows layers and saved memory.
     pub(crate) fn are_users_upgraded(&self, pool: &Name, host: &Host) -> bool {
-        let has_old_user = self.pool(pool).filter(|pool| pool.spec.kind.is_shared()).is_some_and(|pool| {
-            self.hosts.values().any(|other| !other.inventory.has_release_0_4() && self.pool_space(pool, other).is_ok())
-        });
+        let has_old_user = self
+            .pool(pool)
+            .filter(|pool| pool.spec.kind.is_shared())
+            .is_some_and(|pool| self.hosts_before_release_0_4().any(|other| self.pool_space(pool, other).is_ok()));
         self.has_layers() && host.inventory.has_release_0_4() && !has_old_user
     }
 

@@ -7,21 +7,23 @@ mod group;
 mod images;
 mod last_copies;
 mod layers;
+mod packed;
 mod pool_images;
 mod private_images;
 mod roles;
+mod snapshots;
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use berth_model::image::Sha256Digest;
 use berth_model::storage::{
-    DiskFile, DiskLocation, InTree, Job, JobAction, Pool, PoolOnHost, Snapshot, StorageClass, StorageClassSpec,
+    DiskFile, DiskLocation, InTree, Job, JobAction, JobResult, Pool, PoolOnHost, StorageClass, StorageClassSpec,
     VmStorage,
 };
 use berth_model::vm::Vm;
 use berth_model::volume::{IoLimits, Volume};
-use berth_model::{Bytes, HostUid, Name, Revision, Timestamp, Uid, VmUid, VolumeUid};
+use berth_model::{HostUid, Name, Revision, Uid, VmUid, VolumeUid};
 use imbl::{OrdMap, OrdSet};
 
 pub use backup::{BackupCommand, BackupRef, Recreation, SavedBackup, SavedNetwork, SavedVm, SavedVolume};
@@ -29,14 +31,17 @@ pub use command::{
     BootContent, BootDisk, NewObject, PresentDisk, RestoredParts, SnapshotSource, StorageCommand, VolumeContent,
 };
 pub use group::GroupCommand;
-pub use pool_images::{ImageNeed, PoolImageNeeds};
+pub use packed::PackedSnapshot;
+pub use pool_images::{ImageNeed, PoolImageNeeds, PoolImageUse};
+pub use snapshots::SnapshotsByVolume;
 
-use crate::cluster::{Cluster, iter_by_name};
+use crate::cluster::Cluster;
 use crate::digest::DigestTag;
 use crate::kinds::ObjectVersions;
 use crate::mobility::spare_files;
 use crate::outcome::Change;
 use crate::record;
+use crate::table::{Table, update_sets};
 
 /// The part of the state that is about storage, apart from volumes and images.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -45,67 +50,38 @@ pub struct Storage {
     pub(crate) pools: OrdMap<Name, Arc<Pool>>,
     pub classes: OrdMap<Name, Arc<StorageClass>>,
     /// By project and name.
-    pub snapshots: OrdMap<(Name, Name), Arc<Snapshot>>,
+    pub snapshots: Table<(Name, Name), Arc<PackedSnapshot>>,
     /// Running jobs, the latest that have ended, and the import of each image.
-    pub jobs: OrdMap<Uid, Arc<Job>>,
+    pub jobs: Table<Uid, Arc<Job>>,
     /// What each host found, by the UID of the pool. Only hosts whose daemon runs tasks are listed.
-    pub pools_on_hosts: OrdMap<HostUid, Arc<Vec<(Uid, PoolOnHost)>>>,
+    pub pools_on_hosts: Table<HostUid, Arc<Vec<(Uid, PoolOnHost)>>>,
     pub(crate) index: StorageIndex,
 }
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct StorageIndex {
     /// Total size of the disks in each pool, by host unless the pool is shared.
-    booked: OrdMap<(Option<HostUid>, Name), Bytes>,
+    booked: OrdMap<(Option<HostUid>, Name), u64>,
+    /// How many volumes have each LUN.
+    luns: OrdMap<String, u64>,
     pub(crate) running_jobs: OrdSet<Uid>,
     /// How many of them each host has, if any.
     pub(crate) job_counts: OrdMap<HostUid, usize>,
     /// Without imports, in the order in which they ended.
     pub(crate) ended_jobs: OrdSet<(Revision, Uid)>,
+    pub(crate) failed_jobs: OrdSet<Uid>,
     /// The running job that has locked a volume.
     job_by_volume: OrdMap<VolumeUid, Uid>,
     import_by_image: OrdMap<Name, Uid>,
-    /// With the snapshots of schedules. Newest first; no list is empty.
-    backups_by_vm: OrdMap<VmUid, Arc<Vec<Arc<Snapshot>>>>,
+    snapshots: snapshots::SnapshotIndex,
+    /// The running jobs that read or write backups of a volume.
+    jobs_by_series: OrdMap<VolumeUid, OrdSet<Uid>>,
     /// Hosts that have verified their copy.
     hosts_by_image: OrdMap<Sha256Digest, OrdSet<HostUid>>,
     pub(crate) trees: layers::TreeIndex,
 }
 
 impl StorageIndex {
-    pub(crate) fn update_snapshot(&mut self, before: Option<&Snapshot>, after: Option<&Arc<Snapshot>>) {
-        self.update_backups_of_vm(before, after);
-        self.trees.update_snapshot(before, after.map(AsRef::as_ref));
-        for disk in before.iter().flat_map(|snapshot| &snapshot.disks) {
-            self.book(disk.file.host, &disk.file.pool, disk.stored, u64::wrapping_sub);
-        }
-        for disk in after.iter().flat_map(|snapshot| &snapshot.disks) {
-            self.book(disk.file.host, &disk.file.pool, disk.stored, u64::wrapping_add);
-        }
-    }
-
-    fn update_backups_of_vm(&mut self, before: Option<&Snapshot>, after: Option<&Arc<Snapshot>>) {
-        let vm_of = |snapshot: &Snapshot| {
-            snapshot.vm.as_ref().filter(|_| snapshot.is_backup() || snapshot.facts.schedule.is_some()).map(|vm| vm.uid)
-        };
-        if let Some(backup) = before
-            && let Some(vm) = vm_of(backup)
-            && let Some(backups) = self.backups_by_vm.get_mut(&vm)
-        {
-            Arc::make_mut(backups).retain(|other| backup_order(other) != backup_order(backup));
-            if backups.is_empty() {
-                self.backups_by_vm.remove(&vm);
-            }
-        }
-        if let Some(backup) = after
-            && let Some(vm) = vm_of(backup)
-        {
-            let backups = Arc::make_mut(self.backups_by_vm.entry(vm).or_default());
-            let position = backups.partition_point(|other| backup_order(other) > backup_order(backup));
-            backups.insert(position, Arc::clone(backup));
-        }
-    }
-
     fn count_job(&mut self, job: &Job, change: isize) {
         let Some(host) = job.host else { return };
         let count = self.job_counts.remove(&host).unwrap_or(0).saturating_add_signed(change);
@@ -114,8 +90,13 @@ impl StorageIndex {
 
     pub(crate) fn update_job(&mut self, before: Option<&Job>, after: Option<&Job>) {
         self.trees.update_job(before, after);
+        let series = |job: &Job| -> Vec<_> {
+            job.files().filter(|_| job.is_running()).filter_map(|file| Some((file.series?, job.meta.uid))).collect()
+        };
+        update_sets(&mut self.jobs_by_series, before.into_iter().flat_map(series), after.into_iter().flat_map(series));
         if let Some(job) = before {
             self.ended_jobs.remove(&(job.meta.revision, job.meta.uid));
+            self.failed_jobs.remove(&job.meta.uid);
             if let JobAction::Import { image, .. } = &job.action {
                 self.import_by_image.remove(image);
             }
@@ -134,6 +115,9 @@ impl StorageIndex {
             } else if !job.is_running() {
                 self.ended_jobs.insert((job.meta.revision, job.meta.uid));
             }
+            if matches!(job.end, Some((_, JobResult::Failed { .. }))) {
+                self.failed_jobs.insert(job.meta.uid);
+            }
             if job.is_running() {
                 self.running_jobs.insert(job.meta.uid);
                 self.count_job(job, 1);
@@ -151,12 +135,6 @@ impl StorageIndex {
             }
         }
     }
-}
-
-/// Greater for a newer backup, and different for any two.
-fn backup_order(backup: &Snapshot) -> (Timestamp, Option<Timestamp>, &Name, &Name) {
-    let due = backup.facts.schedule.as_ref().map(|(_, due)| *due);
-    (backup.meta.created_at, due, &backup.meta.project, &backup.meta.name)
 }
 
 impl Cluster {
@@ -288,38 +266,31 @@ impl Cluster {
     /// Every file that a volume with a record, a snapshot, a running job or a migration refers to. Visits all of them.
     pub fn all_files(&self) -> impl Iterator<Item = DiskFile> {
         let volumes = self.volumes.values().filter_map(|volume| self.volume_file(volume));
-        let snapshots = self.storage.snapshots.values().flat_map(|snapshot| &snapshot.disks).map(|disk| &disk.file);
-        let of_jobs = self.running_jobs().flat_map(|job| job.files());
+        let snapshots = self.storage.snapshots.values().flat_map(|snapshot| snapshot.files());
+        volumes.chain(snapshots).chain(self.files_under_way().cloned())
+    }
+
+    /// The files of running jobs and of migrations.
+    fn files_under_way(&self) -> impl Iterator<Item = &DiskFile> {
         let of_migrations = self.migrations_under_way().flat_map(|migration| spare_files(migration));
-        volumes.chain(snapshots.chain(of_jobs).chain(of_migrations).cloned())
+        self.running_jobs().flat_map(|job| job.files()).chain(of_migrations)
     }
 
-    pub fn snapshot(&self, project: &Name, name: &Name) -> Option<&Arc<Snapshot>> {
-        self.storage.snapshots.get(&(project.clone(), name.clone()))
+    /// Those of these LUNs that no volume and no job has. Snapshots have none.
+    pub(crate) fn free_luns<'a>(&self, luns: &'a [String]) -> impl Iterator<Item = &'a String> {
+        let of_jobs: std::collections::BTreeSet<_> = self.files_under_way().flat_map(|file| &file.device).collect();
+        luns.iter().filter(move |lun| !of_jobs.contains(lun) && !self.storage.index.luns.contains_key(*lun))
     }
 
-    pub fn snapshot_of_job(&self, job: &Job) -> Option<&Arc<Snapshot>> {
-        self.snapshot(&job.meta.project, job.snapshot.as_ref()?)
-    }
-
-    /// Snapshots of one project or of all, sorted by project and name, after the given key.
-    pub fn snapshots_by_name<'a>(
-        &'a self,
-        project: Option<&'a Name>,
-        after: Option<&'a (Name, Name)>,
-    ) -> impl Iterator<Item = &'a Arc<Snapshot>> + 'a {
-        iter_by_name(&self.storage.snapshots, project, after)
-    }
-
-    /// The backups of a whole VM, newest first.
-    pub fn backups_of_vm(&self, vm: VmUid) -> impl Iterator<Item = &Snapshot> {
-        self.backups_and_scheduled_snapshots(vm).filter(|backup| backup.is_backup())
-    }
-
-    /// Newest first.
-    pub fn backups_and_scheduled_snapshots(&self, vm: VmUid) -> impl Iterator<Item = &Snapshot> {
-        let backups = self.storage.index.backups_by_vm.get(&vm);
-        backups.into_iter().flat_map(|backups| backups.iter().map(AsRef::as_ref))
+    /// The running jobs that read or write backups of a volume.
+    pub fn jobs_in_series(&self, series: VolumeUid) -> impl Iterator<Item = &Arc<Job>> {
+        self.storage
+            .index
+            .jobs_by_series
+            .get(&series)
+            .into_iter()
+            .flatten()
+            .filter_map(|uid| self.storage.jobs.get(uid))
     }
 
     pub fn running_jobs(&self) -> impl Iterator<Item = &Arc<Job>> {
@@ -361,18 +332,6 @@ impl Cluster {
         });
         let before = replace(&mut self.storage.classes, name.clone(), after.clone());
         changes.push(Change { revision, object: ObjectVersions::StorageClass { before, after } });
-    }
-
-    /// Stores or removes a snapshot at the next revision.
-    pub(crate) fn set_snapshot(&mut self, changes: &mut Vec<Change>, key: (Name, Name), snapshot: Option<Snapshot>) {
-        let revision = self.next_revision();
-        let after = snapshot.map(|mut snapshot| {
-            snapshot.meta.revision = revision;
-            Arc::new(snapshot)
-        });
-        let before = replace(&mut self.storage.snapshots, key, after.clone());
-        self.storage.index.update_snapshot(before.as_deref(), after.as_ref());
-        changes.push(Change { revision, object: ObjectVersions::Snapshot { before, after } });
     }
 
     /// Stores or removes a job at the next revision.

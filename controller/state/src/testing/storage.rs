@@ -68,6 +68,7 @@ pub fn daily_schedule() -> BackupSchedule {
         at: Millis(0),
         time_zone: TimeZone::UTC,
         retention: Retention { last: 2, ..Retention::default() },
+        keeps_deleted: None,
         verify_every: None,
         max_running: 4,
         bandwidth: None,

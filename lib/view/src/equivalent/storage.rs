@@ -241,6 +241,7 @@ fn with_schedule(command: Command, spec: ScheduleSpec) -> Command {
         .each("keep-weekly", if_set(spec.keep_weekly))
         .each("keep-monthly", if_set(spec.keep_monthly))
         .each("keep-yearly", if_set(spec.keep_yearly))
+        .each("keep-deleted", spec.keep_deleted)
         .each("verify-every", spec.verify_every)
         .each("max-running", if_set(spec.max_running))
         .each("bandwidth", spec.bandwidth.map(|ByteAmount(bytes)| amount(bytes.0)))

@@ -45,6 +45,9 @@ pub struct ScheduleSpec {
     pub keep_monthly: u32,
     #[serde(default)]
     pub keep_yearly: u32,
+    /// Missing means for ever.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_deleted: Option<Interval>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verify_every: Option<Interval>,
     /// 0 means the default.
@@ -92,6 +95,7 @@ impl From<ScheduleSpec> for v1::BackupSchedule {
             keep_weekly: weekly,
             keep_monthly: monthly,
             keep_yearly: yearly,
+            keep_deleted,
             verify_every,
             max_running,
             bandwidth,
@@ -106,6 +110,7 @@ impl From<ScheduleSpec> for v1::BackupSchedule {
             // An empty one would keep the stored zone.
             time_zone: time_zone.filter(|name| !name.is_empty()).unwrap_or_else(|| TimeZone::UTC.to_string()),
             retention: Some(v1::BackupRetention { last, daily, weekly, monthly, yearly: Some(yearly) }),
+            keep_deleted_ms: Some(keep_deleted.map_or(0, |interval| interval.0)),
             verify_every_ms: verify_every.map_or(0, |interval| interval.0),
             max_running,
             bandwidth_bytes: bandwidth.map_or(0, u64::from),
@@ -124,13 +129,15 @@ impl From<v1::BackupSchedule> for ScheduleSpec {
             at_ms,
             time_zone,
             retention,
+            keep_deleted_ms,
             verify_every_ms,
             max_running,
             bandwidth_bytes,
         } = wire;
         let v1::BackupRetention { last, daily, weekly, monthly, yearly } = retention.unwrap_or_default();
         let yearly = yearly.unwrap_or_default();
-        let [every, verify_every] = [every_ms, verify_every_ms].map(|millis| (millis > 0).then_some(Interval(millis)));
+        let [every, verify_every, keep_deleted] = [every_ms, verify_every_ms, keep_deleted_ms.unwrap_or(0)]
+            .map(|millis| (millis > 0).then_some(Interval(millis)));
         // The cluster may know more zones than this program.
         let time_zone = time_zone.parse::<TimeZone>().map_or(time_zone, |zone| zone.name);
         Self {
@@ -146,6 +153,7 @@ impl From<v1::BackupSchedule> for ScheduleSpec {
             keep_weekly: weekly,
             keep_monthly: monthly,
             keep_yearly: yearly,
+            keep_deleted,
             verify_every,
             max_running,
             bandwidth: (bandwidth_bytes > 0).then_some(ByteAmount(Bytes(bandwidth_bytes))),

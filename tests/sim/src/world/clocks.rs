@@ -31,6 +31,11 @@ impl World {
         }
     }
 
+    /// Advances all wall clocks, but no timer. Controllers take less than an hour for time that has really passed.
+    pub(crate) fn skip_time(&mut self, span: Millis) {
+        self.members.iter_mut().for_each(|member| member.skipped += span.0);
+    }
+
     pub(super) fn compare_clocks(&mut self) {
         self.schedule_after(COMPARISON_INTERVAL, Event::CompareClocks);
         (0..MEMBER_COUNT).for_each(|member| self.compare_clocks_on(member));
@@ -50,8 +55,13 @@ impl World {
             Timestamp::from_millis(self.wall_clock_time().as_millis().saturating_add_signed(self.skew_of_hosts));
         let hosts = self.hosts.iter().filter(|host| host.agent.is_some()).take(VOTING_HOSTS);
         voters.extend(hosts.map(|host| (Machine::Host(host.name.clone()), of_hosts)));
-        let comparison =
-            Comparison { uptime: Millis(self.now), own: reading(own), voters, others: Vec::new(), has_majority };
+        let comparison = Comparison {
+            uptime: Millis(self.now + self.members[own].skipped),
+            own: reading(own),
+            voters,
+            others: Vec::new(),
+            has_majority,
+        };
         self.members[own].clock.compare(comparison);
     }
 

@@ -186,7 +186,7 @@ impl World {
         let now = Millis(self.now);
         let member = &mut self.members[requester.member];
         let (key, wall_clock) = (member.sealing_key(), member.wall_clock_time(self.now));
-        let clock_state = member.clock.state(now);
+        let clock_state = member.clock.state(Millis(now.0 + member.skipped));
         let Some(term) = member.leader_term.as_mut().filter(|term| term.id == requester.term_id) else { return };
         term.scheduled.remove(&(requester.duty, now.0));
         let Some(mut turn) = term.agenda.take_turn(requester.duty, now) else { return };

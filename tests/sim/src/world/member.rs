@@ -98,6 +98,8 @@ pub(crate) struct Member {
     pub(super) is_stranded: bool,
     /// Offset of its wall clock, in milliseconds.
     pub(crate) skew: i64,
+    /// See [`World::skip_time`].
+    pub(super) skipped: u64,
     pub(super) clock: ClusterClock,
     pub(crate) cluster: Cluster,
     pub(crate) applied_index: u64,
@@ -128,6 +130,7 @@ impl Member {
             frozen_until: 0,
             is_stranded: false,
             skew: 0,
+            skipped: 0,
             clock: ClusterClock::default(),
             cluster: Cluster::default(),
             applied_index: 0,
@@ -158,11 +161,13 @@ impl Member {
 
     /// The time of the cluster, as far as it knows.
     pub(crate) fn wall_clock_time(&self, now: u64) -> Timestamp {
-        self.clock.now(self.own_clock(now), Millis(now))
+        self.clock.now(self.own_clock(now), Millis(now + self.skipped))
     }
 
     pub(super) fn own_clock(&self, now: u64) -> Timestamp {
-        Timestamp::from_millis(VIRTUAL_TIME_START.as_millis().saturating_add_signed(self.skew).saturating_add(now))
+        Timestamp::from_millis(
+            VIRTUAL_TIME_START.as_millis().saturating_add_signed(self.skew).saturating_add(now + self.skipped),
+        )
     }
 
     /// Removes an ended session from the newest sessions of the hosts.

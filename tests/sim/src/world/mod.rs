@@ -399,7 +399,7 @@ impl World {
 
     /// The true wall-clock time, unaffected by clock faults.
     pub(crate) fn wall_clock_time(&self) -> Timestamp {
-        VIRTUAL_TIME_START.plus(berth_model::Millis(self.now))
+        VIRTUAL_TIME_START.plus(berth_model::Millis(self.now + self.members[0].skipped))
     }
 
     /// Whether calls and tasks fail without a fault. That would make the time of a failover a matter of luck.

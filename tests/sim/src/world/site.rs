@@ -257,9 +257,9 @@ impl World {
         placed.into_iter().find_map(|vm| {
             let backups: Vec<_> = state
                 .backups_of_vm(vm.uid())
-                .filter(|backup| backup.facts.schedule.is_some() && backup.is_good())
+                .filter(|backup| backup.schedule().is_some() && backup.is_good())
                 .collect();
-            let is_served = backups.iter().any(|backup| backup.meta.created_at >= *since);
+            let is_served = backups.iter().any(|backup| backup.created_at >= *since);
             (!is_served || backups.len() > KEPT_BACKUPS + 1)
                 .then(|| format!("{} has {} backups; a new one: {is_served}", vm.uid(), backups.len()))
         })
@@ -284,6 +284,7 @@ fn schedule() -> BackupSchedule {
         at: Millis(0),
         time_zone: TimeZone::UTC,
         retention: Retention { last: KEPT_BACKUPS.try_into().expect("it is small"), ..Retention::default() },
+        keeps_deleted: None,
         verify_every: Some(Millis::seconds(3600)),
         max_running: 4,
         bandwidth: None,

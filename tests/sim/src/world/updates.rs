@@ -139,6 +139,6 @@ impl World {
             }
         }
         site.is_member_up = std::array::from_fn(|member| self.members[member].is_up());
-        (site.leader, site.now) = (self.log.leader, self.now);
+        (site.leader, site.now) = (self.log.leader, self.wall_clock_time().since(VIRTUAL_TIME_START).0);
     }
 }

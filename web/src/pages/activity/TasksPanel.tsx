@@ -3,7 +3,7 @@ import { Link } from "wouter";
 
 import { useCan, useProject, useRead, useReadAll } from "@/api";
 import { DrainService, DrainState } from "@/gen/berth/v1/drain_pb";
-import { JobPhase, JobService } from "@/gen/berth/v1/job_pb";
+import { JobService } from "@/gen/berth/v1/job_pb";
 import { MigrationService } from "@/gen/berth/v1/migration_pb";
 import { count, plural, sentence } from "@/lib/format";
 import { hostPath } from "@/lib/paths";
@@ -19,8 +19,10 @@ const SHOWN = 12;
 export default function TasksPanel({ onClose }: Closable) {
   const [can, project] = [useCan(), useProject()];
   const input = (right: string) => (can(right, project || undefined) ? { project } : undefined);
-  const jobs = useReadAll(JobService.method.listJobs, input("volume.read"), (page) =>
-    page.jobs.filter(({ phase }) => phase === JobPhase.RUNNING),
+  const jobs = useReadAll(
+    JobService.method.listJobs,
+    input("volume.read") && { project, running: true },
+    (page) => page.jobs,
   );
   const migrations = useReadAll(MigrationService.method.listMigrations, input("vm.read"), (page) =>
     page.migrations.filter(isRunning),

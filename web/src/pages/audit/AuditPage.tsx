@@ -25,6 +25,7 @@ import {
 
 import { type Closable, useOpener } from "../shared/Change";
 import { matches, textColumn } from "../shared/Listing";
+import { RetentionButton } from "./Retention";
 
 const PAGE_SIZE = 200;
 
@@ -77,6 +78,7 @@ function Details({ record, onClose }: Closable & { record: HistoryRecord }) {
 function Changes() {
   const [project, opener] = [useProject(), useOpener()];
   const [[typed], [kind], [until]] = [useSearchParam("by"), useSearchParam("kind"), useSearchParam("until")];
+  const [source] = useSearchParam("source");
   const actor = useSettled(typed, typed, 250).trim();
   const untilRevision = /^\d{1,19}$/.test(until) ? BigInt(until) : undefined;
   const input = {
@@ -84,6 +86,7 @@ function Changes() {
     actor,
     kind: KINDS.find(({ value }) => value === kind)?.kind,
     untilRevision,
+    byAccounts: source === "accounts",
     limit: PAGE_SIZE,
   };
   const query = useRead(HistoryService.method.listHistory, input, { keepPrevious: true, forget: true });
@@ -102,6 +105,15 @@ function Changes() {
           value={kind}
           onChange={(value) => setSearchParams({ kind: value, until: "" })}
           options={[{ value: "", label: "All kinds" }, ...KINDS]}
+        />
+        <Select
+          label="Source"
+          value={source}
+          onChange={(value) => setSearchParams({ source: value, until: "" })}
+          options={[
+            { value: "", label: "Recent changes" },
+            { value: "accounts", label: "All changes by accounts" },
+          ]}
         />
         <span className="listing-count" />
         <Button disabled={untilRevision === undefined} onClick={() => setSearchParams({ until: "" })}>
@@ -147,7 +159,8 @@ function Changes() {
             rowActions={(record) => [{ label: "Details", onSelect: opener(Details, { record }) }]}
             empty={
               <Empty icon={ScrollText} title="No such changes">
-                The account must be named in full. The cluster keeps its last 100,000 changes.
+                The account must be named in full. The cluster keeps its last 100,000 changes, and those by accounts for
+                longer.
               </Empty>
             }
           />
@@ -227,7 +240,8 @@ function Accesses() {
 export default function AuditPage() {
   const { tab } = useParams();
   const opener = useOpener();
-  const seesAll = useCan()("history.read", "");
+  const can = useCan();
+  const seesAll = can("history.read", "");
   return (
     <Page
       fill
@@ -235,9 +249,12 @@ export default function AuditPage() {
       subtitle="Who changed what, and who accessed which VM."
       actions={
         seesAll && (
-          <Button icon={ShieldCheck} onClick={opener(Verify, {})}>
-            Verify
-          </Button>
+          <>
+            {can("cluster.update", "") && <RetentionButton />}
+            <Button icon={ShieldCheck} onClick={opener(Verify, {})}>
+              Verify
+            </Button>
+          </>
         )
       }
       tabs={[

@@ -1,5 +1,5 @@
 // The controller searches VMs and hosts. The other kinds are read once for each search dialog, and filtered here.
-import { useRead, useReadAll, useSession } from "@/api";
+import { useRead, useReadAll, useReadPage, useSession } from "@/api";
 import { AccountService } from "@/gen/berth/v1/account_pb";
 import { BrowseService } from "@/gen/berth/v1/browse_pb";
 import type { Meta } from "@/gen/berth/v1/common_pb";
@@ -40,13 +40,9 @@ export function useResults(text: string) {
   const vms = useRead(BrowseService.method.searchVms, inProject("vm.read") && { text, project }, SEARCHED);
   const hosts = useRead(BrowseService.method.searchHosts, given(can("host.read", ""), search), SEARCHED);
   const images = useReadAll(ImageService.method.listImages, given(true, {}), (page) => page.images, ONCE);
-  const volumes = useReadAll(VolumeService.method.listVolumes, inProject("volume.read"), (page) => page.volumes, ONCE);
-  const copies = useReadAll(
-    SnapshotService.method.listSnapshots,
-    inProject("volume.read"),
-    (page) => page.snapshots,
-    ONCE,
-  );
+  const ofDisks = inProject("volume.read") && { text, project };
+  const volumes = useReadPage(VolumeService.method.listVolumes, ofDisks, (page) => page.volumes, SEARCHED);
+  const copies = useReadPage(SnapshotService.method.listSnapshots, ofDisks, (page) => page.snapshots, SEARCHED);
   const networks = useReadAll(
     NetworkService.method.listNetworks,
     inProject("network.read"),
@@ -91,15 +87,15 @@ export function useResults(text: string) {
       .map((name) => ({ kind: "Project", name, href: path("projects", name) })),
     ...among("Guest cluster", clusters.data, (meta) => objectPath("kube", meta)),
     ...among("Image", images.data, ({ name }) => path("images", name)),
-    ...among("Volume", volumes.data, (meta) => objectPath("volumes", meta)),
+    ...among("Volume", volumes.data?.rows, (meta) => objectPath("volumes", meta)),
     ...among(
       "Snapshot",
-      copies.data?.filter(({ backup }) => !backup),
+      copies.data?.rows.filter(({ backup }) => !backup),
       inList("/snapshots"),
     ),
     ...among(
       "Backup",
-      copies.data?.filter(({ backup }) => backup),
+      copies.data?.rows.filter(({ backup }) => backup),
       inList("/backups"),
     ),
     ...among("Pool", pools.data?.pools, ({ name }) => path("pools", name)),

@@ -39,6 +39,9 @@ interface ListingProps<T> {
   keywords?: (row: T) => string;
   rowActions?: (row: T) => readonly MenuItem[];
   filters?: ReactNode;
+  pager?: ReactNode;
+  /** Whether the rows are what the controller has found. */
+  isSearched?: boolean;
 }
 
 export function matches(text: string, search: string): boolean {
@@ -62,6 +65,8 @@ export function Listing<T extends Stored>({
   keywords,
   rowActions,
   filters,
+  pager,
+  isSearched,
 }: ListingProps<T>) {
   const [search, setSearch] = useSearchParam("q");
   const isFound = (row: T) =>
@@ -69,16 +74,17 @@ export function Listing<T extends Stored>({
   return (
     <Loaded query={query}>
       {(all) => {
-        const rows = search ? all.filter(isFound) : all;
+        const rows = search && !isSearched ? all.filter(isFound) : all;
+        const hasAny = all.length > 0 || isSearched || pager;
+        const scope = isSearched ? "found" : search ? `of ${count(all.length)}` : "in all";
         return (
           <>
-            {(all.length > 0 || filters) && (
+            {(hasAny || filters) && (
               <Toolbar>
                 <SearchInput label={`Search ${label.toLowerCase()}`} value={search} onChange={setSearch} />
                 {filters}
-                <span className="muted listing-count">
-                  {search ? `${count(rows.length)} of ${count(all.length)}` : `${count(all.length)} in all`}
-                </span>
+                <span className="muted listing-count">{`${count(rows.length)} ${pager ? "on this page" : scope}`}</span>
+                {pager}
               </Toolbar>
             )}
             <Table
@@ -89,7 +95,7 @@ export function Listing<T extends Stored>({
               rows={rows}
               rowKey={keyOf}
               rowActions={rowActions}
-              empty={all.length > 0 ? <NoMatch onClear={() => setSearch("")} /> : empty}
+              empty={hasAny ? <NoMatch onClear={() => setSearch("")} /> : empty}
             />
           </>
         );

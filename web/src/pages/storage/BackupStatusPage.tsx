@@ -1,19 +1,22 @@
 import { Archive } from "lucide-react";
 
 import { useProject } from "@/api";
-import type { VmBackups } from "@/gen/berth/v1/snapshot_pb";
+import { SnapshotService, type VmBackups } from "@/gen/berth/v1/snapshot_pb";
 import { sentence } from "@/lib/format";
-import { Empty, Loaded, Page, SearchInput, Table, Toolbar, useSearchParam } from "@/ui";
+import { Empty, Loaded, Page, SearchInput, Select, Table, Toolbar, useSearchParam } from "@/ui";
 
-import { matches, NoMatch, numberColumn, textColumn, timeColumn, VmLink } from "../shared/Listing";
-import { BACKUP_TABS, BackupBadge, stateOf, useVmBackups } from "./backupStatus";
+import { NoMatch, numberColumn, textColumn, timeColumn, VmLink } from "../shared/Listing";
+import { usePages } from "../shared/paging";
+import { BACKUP_TABS, BackupBadge, REFRESH_MS, stateOf } from "./backupStatus";
 
 export default function BackupStatusPage() {
   const project = useProject();
-  const query = useVmBackups(project);
-  const [search, setSearch] = useSearchParam("q");
-  const isFound = (row: VmBackups) =>
-    matches(`${row.project}/${row.vm} ${stateOf(row).text} ${row.schedules.join(" ")}`, search);
+  const [[search, setSearch], [state, setState]] = [useSearchParam("q"), useSearchParam("state")];
+  const input = { project, overdue: state === "overdue" };
+  const { query, pager } = usePages(SnapshotService.method.listVmBackups, input, (page) => page.vms, {
+    watch: false,
+    everyMs: REFRESH_MS,
+  });
   return (
     <Page
       fill
@@ -22,14 +25,25 @@ export default function BackupStatusPage() {
       tabs={BACKUP_TABS}
     >
       <Toolbar>
-        <SearchInput label="Search by VM, state or schedule" value={search} onChange={setSearch} />
+        <SearchInput label="Search by VM or schedule" value={search} onChange={setSearch} />
+        <Select
+          label="State"
+          value={state}
+          onChange={setState}
+          options={[
+            { value: "", label: "All VMs" },
+            { value: "overdue", label: "Overdue" },
+          ]}
+        />
+        <span className="listing-count" />
+        {pager}
       </Toolbar>
       <Loaded query={query}>
         {(all) => (
           <Table<VmBackups>
             fill
             label="Backups by VM"
-            rows={all.filter(isFound).toSorted((a, b) => stateOf(a).rank - stateOf(b).rank)}
+            rows={all.toSorted((a, b) => stateOf(a).rank - stateOf(b).rank)}
             rowKey={(row) => `${row.project}/${row.vm}`}
             columns={[
               {
@@ -56,7 +70,13 @@ export default function BackupStatusPage() {
               timeColumn("Next", ({ nextAtMs }) => nextAtMs),
               timeColumn("Verified", ({ verifiedAtMs }) => verifiedAtMs, { optional: true }),
             ]}
-            empty={search ? <NoMatch onClear={() => setSearch("")} /> : <Empty icon={Archive} title="No VMs" />}
+            empty={
+              search ? (
+                <NoMatch onClear={() => setSearch("")} />
+              ) : (
+                <Empty icon={Archive} title={input.overdue ? "None is overdue" : "No VMs"} />
+              )
+            }
           />
         )}
       </Loaded>

@@ -110,6 +110,12 @@ function EditSchedule({ pool, schedule, onClose }: Closable & { pool: StoragePoo
           ? "Backups of this schedule that no rule keeps are deleted at once. Without any rule, all stay."
           : "The rules together keep 1 to 14 snapshots of each VM. Its others from this schedule are deleted."}
       </p>
+      <TextField
+        label="Keep after a VM is deleted"
+        placeholder="For ever, or 90d"
+        error={intervalError(values.keepDeleted)}
+        {...bind("keepDeleted")}
+      />
       {isBackup && (
         <FieldRow>
           <TextField

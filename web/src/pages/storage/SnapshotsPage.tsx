@@ -1,7 +1,7 @@
 import { Archive, Camera, Plus } from "lucide-react";
 import { useLocation } from "wouter";
 
-import { call, useAction, useCan, useProject, useReadAll } from "@/api";
+import { call, useAction, useCan, useProject } from "@/api";
 import { type Snapshot, SnapshotService } from "@/gen/berth/v1/snapshot_pb";
 import { bytes, sentence } from "@/lib/format";
 import { Badge, Button, Empty, Page } from "@/ui";
@@ -10,6 +10,7 @@ import { JobProgress } from "../activity/jobs";
 import { ImageFromSnapshot } from "../images/dialogs";
 import { useOpener } from "../shared/Change";
 import { Listing, nameColumn, numberColumn, textColumn, timeColumn, useProjectColumn, VmLink } from "../shared/Listing";
+import { usePages } from "../shared/paging";
 import { announce, DeleteSnapshot, RestoreSnapshot } from "../vms/snapshotDialogs";
 import { BackupFiles } from "./BackupFiles";
 import { BACKUP_TABS } from "./backupStatus";
@@ -54,8 +55,10 @@ function State({ snapshot }: { snapshot: Snapshot }) {
 export default function SnapshotsPage() {
   const backup = useLocation()[0].startsWith("/backups");
   const [can, opener, projectColumn] = [useCan(), useOpener(), useProjectColumn()];
-  const query = useReadAll(SnapshotService.method.listSnapshots, { project: useProject() }, (page) =>
-    page.snapshots.filter((row) => row.backup === backup),
+  const pages = usePages(
+    SnapshotService.method.listSnapshots,
+    { project: useProject(), backup },
+    (page) => page.snapshots,
   );
   const run = useAction();
   const verify = ({ meta }: Snapshot) =>
@@ -88,10 +91,7 @@ export default function SnapshotsPage() {
     >
       <Listing
         label={title}
-        query={query}
-        keywords={(row) =>
-          `${row.vm} ${row.schedule} ${row.disks.map((disk) => `${disk.volume} ${disk.pool}`).join(" ")}`
-        }
+        {...pages}
         columns={[
           nameColumn(),
           projectColumn,

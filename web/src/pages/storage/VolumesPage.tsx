@@ -1,6 +1,6 @@
 import { HardDrive, Plus } from "lucide-react";
 
-import { useCan, useProject, useReadAll } from "@/api";
+import { useCan, useProject } from "@/api";
 import { type Volume, VolumeService } from "@/gen/berth/v1/volume_pb";
 import { bytes } from "@/lib/format";
 import { objectPath } from "@/lib/paths";
@@ -17,11 +17,12 @@ import {
   useProjectColumn,
   VmLink,
 } from "../shared/Listing";
+import { usePages } from "../shared/paging";
 import { CreateVolume, useVolumeActions, VolumeBadge } from "./volumeDialogs";
 
 export default function VolumesPage() {
   const [can, opener, projectColumn, actionsOf] = [useCan(), useOpener(), useProjectColumn(), useVolumeActions()];
-  const query = useReadAll(VolumeService.method.listVolumes, { project: useProject() }, (page) => page.volumes);
+  const pages = usePages(VolumeService.method.listVolumes, { project: useProject() }, (page) => page.volumes);
   const create = can("volume.create") && (
     <Button variant="primary" icon={Plus} onClick={opener(CreateVolume, {})}>
       Create volume
@@ -36,8 +37,7 @@ export default function VolumesPage() {
     >
       <Listing
         label="Volumes"
-        query={query}
-        keywords={(volume) => `${volume.vm} ${volume.pool} ${volume.host}`}
+        {...pages}
         columns={[
           nameColumn((volume: Volume) => objectPath("volumes", volume.meta)),
           projectColumn,

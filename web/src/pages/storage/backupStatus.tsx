@@ -1,4 +1,4 @@
-import { useReadAll } from "@/api";
+import { useRead } from "@/api";
 import { SnapshotService, type VmBackups } from "@/gen/berth/v1/snapshot_pb";
 import { Badge, Row, Time, type Tone } from "@/ui";
 
@@ -7,14 +7,8 @@ export const BACKUP_TABS = [
   { label: "By VM", href: "/backups/vms" },
 ];
 
-/** The list has a row for each VM, and a backup becomes overdue without any change. So it follows the clock. */
-export function useVmBackups(project: string, vm = "") {
-  return useReadAll(SnapshotService.method.listVmBackups, { project, vm, pageSize: 1000 }, (page) => page.vms, {
-    watch: vm !== "",
-    forget: true,
-    everyMs: 30_000,
-  });
-}
+/** A backup becomes overdue without any change, so its state follows the clock. */
+export const REFRESH_MS = 30_000;
 
 /** The lowest rank needs attention first. */
 export function stateOf({ overdue, damaged, good, schedules }: VmBackups): { rank: number; tone: Tone; text: string } {
@@ -30,7 +24,11 @@ export function BackupBadge({ backups }: { backups: VmBackups }) {
 }
 
 export function LastBackup({ project, name }: { project: string; name: string }) {
-  const backups = useVmBackups(project, name).data?.find(({ vm }) => vm === name);
+  const backups = useRead(
+    SnapshotService.method.listVmBackups,
+    { project, vm: name },
+    { forget: true, everyMs: REFRESH_MS },
+  ).data?.vms[0];
   return (
     backups && (
       <Row wrap>

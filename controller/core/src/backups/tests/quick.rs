@@ -115,7 +115,7 @@ fn selection_takes_the_newest_good_backup_of_missing_vms() {
     damage(&mut world, &all[2]);
     let chosen = |world: &World, before| -> String {
         let selection = RestoreSelection { before, ..RestoreSelection::default() };
-        selection.newest_backups(&world.cluster).iter().map(|backup| backup.meta.name.as_str()).collect()
+        selection.newest_backups(&world.cluster).iter().map(|backup| backup.name.as_str()).collect()
     };
     assert_eq!(chosen(&world, None), "");
     world.set_liveness(host_uid(1), Liveness::Lost);

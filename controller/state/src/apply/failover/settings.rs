@@ -90,7 +90,7 @@ fn check_witness_lun(cluster: &Cluster, pool: &Pool, device: &String) -> Result<
     if !devices.contains(device) {
         return Err(refused(format!("LUN {device} does not belong to pool {name}; add it first")));
     }
-    if cluster.all_files().any(|file| file.device.as_ref() == Some(device)) {
+    if cluster.free_luns(std::slice::from_ref(device)).next().is_none() {
         return Err(refused(format!("LUN {device} holds a disk")));
     }
     match cluster.hosts.keys().filter_map(|host| cluster.device_size(pool, *host, device)).min() {

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use berth_model::project::Quota;
 use berth_model::storage::{BackupSchedule, CopySettings, Job, JobAction, Pool, PoolAccess, PoolCopy, Snapshot};
 use berth_model::volume::Volume;
-use berth_model::{Bytes, Meta, Name, Uid, VolumeUid};
+use berth_model::{Bytes, Meta, Name, Uid, VmUid, VolumeUid};
 
 use super::replace::{self, Scope};
 use super::{check_revision, copy, derive_uid, job, not_found, pool, recreate, refused, snapshot};
 use crate::claims::Operation;
 use crate::restore::{are_disks_withheld, is_withheld_state};
-use crate::storage::{BackupCommand, BackupRef, RestoredParts, SnapshotSource};
+use crate::storage::{BackupCommand, BackupRef, PackedSnapshot, RestoredParts, SnapshotSource};
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
 
 /// The leader compares each with every VM.
@@ -49,7 +49,7 @@ pub(super) fn execute(
         }
         BackupCommand::DetachPool { pool, expect } => {
             find_pool(cluster, pool)?;
-            for backup in cluster.backups_in(pool).map(BackupRef::of).collect::<Vec<_>>() {
+            for backup in cluster.backups_in(pool).map(PackedSnapshot::to_ref).collect::<Vec<_>>() {
                 forget(cluster, changes, &backup)?;
             }
             // They never end if another cluster has taken the location over.
@@ -85,12 +85,29 @@ pub(super) fn execute(
             let scope = Scope { parts: &parts, replaces_lost: true, host: *host };
             replace::restore(cluster, changes, *job, (&backup.project, &backup.name), backup.expect, scope)
         }
-        BackupCommand::Recreate(recreation) => recreate::start(cluster, changes, recreation),
+        BackupCommand::Recreate(recreation) => {
+            let outcome = recreate::start(cluster, changes, recreation)?;
+            if let Some((vm, _)) = &recreation.vm {
+                note_whether_vm_is_deleted(cluster, changes, VmUid(vm.object.uid), false);
+            }
+            Ok(outcome)
+        }
         // Invariant: Retention keeps a good backup.
         BackupCommand::Expire { backup, successor } => {
             find(cluster, backup)?;
             if backup.uid == successor.uid || !find(cluster, successor)?.is_good() {
                 return Err(refused(format!("backup {} stays, because no newer one is good", backup.name)));
+            }
+            snapshot::delete(cluster, changes, &backup.project, &backup.name, Precondition::default())
+        }
+        BackupCommand::ExpireAfterVm { backup } => {
+            find(cluster, backup)?;
+            if !cluster.has_outlived_its_vm(&cluster.storage.snapshots[&(backup.project.clone(), backup.name.clone())])
+            {
+                return Err(refused(format!(
+                    "backup {} stays, because its VM is back or its schedule has changed",
+                    backup.name
+                )));
             }
             snapshot::delete(cluster, changes, &backup.project, &backup.name, Precondition::default())
         }
@@ -116,11 +133,27 @@ pub(super) fn execute(
     }
 }
 
+/// Only a request to delete a VM begins the expiry of its backups, and an attempt to restore it ends that.
+pub(in crate::apply) fn note_whether_vm_is_deleted(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    vm: VmUid,
+    is_deleted: bool,
+) {
+    let at = (is_deleted && cluster.checks_time()).then(|| cluster.last_entry_time.max(cluster.time.confirmed_at));
+    let scheduled =
+        cluster.snapshots_of_vm(vm).filter(|backup| backup.schedule().is_some() && backup.vm_deleted_at() != at);
+    for mut backup in scheduled.map(PackedSnapshot::unpack).collect::<Vec<_>>() {
+        backup.facts.vm_deleted_at = at;
+        cluster.set_snapshot(changes, (backup.meta.project.clone(), backup.meta.name.clone()), Some(backup));
+    }
+}
+
 /// Finds a backup, or a snapshot of a schedule, that is completely written.
 pub(super) fn find(cluster: &Cluster, backup: &BackupRef) -> Result<Arc<Snapshot>, Rejection> {
     let found = snapshot::find_ready(cluster, &backup.project, &backup.name, backup.expect)?;
     if found.meta.uid == backup.uid && (found.is_backup() || found.facts.schedule.is_some()) {
-        Ok(Arc::clone(found))
+        Ok(found)
     } else {
         Err(not_found("backup", &backup.name))
     }
@@ -200,7 +233,7 @@ fn take_over_disks(cluster: &mut Cluster, changes: &mut Vec<Change>, mut pool: P
     if !are_disks_withheld(cluster, &pool) {
         return Err(refused(format!("pool {} stores no backups, and is not withheld", pool.meta.name)));
     }
-    for (host, states) in cluster.storage.pools_on_hosts.clone() {
+    for (&host, states) in &cluster.storage.pools_on_hosts.clone() {
         if cluster.pool_on_host(&pool, host).is_some_and(is_withheld_state) {
             cluster.set_pools_on_host(host, states.iter().filter(|(uid, _)| *uid != pool.meta.uid).cloned().collect());
         }
@@ -338,7 +371,7 @@ fn import(
     let other_name: Name = other_name.parse().map_err(|_| refused(format!("{other_name} is no valid name")))?;
     let [first, second] = [&backup.meta.name, &other_name].map(|name| cluster.snapshot(&project, name));
     let first_file = |backup: &Snapshot| backup.disks.first().map(|disk| disk.file.clone());
-    if first.into_iter().chain(second).any(|known| first_file(known) == first_file(&backup)) {
+    if first.iter().chain(&second).any(|known| first_file(known) == first_file(&backup)) {
         return Ok(Outcome::Done);
     }
     match (first, second) {

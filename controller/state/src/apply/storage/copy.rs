@@ -209,9 +209,8 @@ fn allocate_device(
 ) -> Result<Option<String>, Rejection> {
     let PoolKind::Block { devices } = &pool.spec.kind else { return Ok(None) };
     // This job is not stored yet, so the LUNs of its earlier copies are added here.
-    let used: BTreeSet<String> =
-        cluster.all_files().chain(job.files().cloned()).filter_map(|file| file.device).collect();
-    let free = devices.iter().filter(|device| !used.contains(*device) && pool.witness_lun.as_ref() != Some(*device));
+    let used: BTreeSet<_> = job.files().flat_map(|file| &file.device).chain(&pool.witness_lun).collect();
+    let free = cluster.free_luns(devices).filter(|device| !used.contains(device));
     let sized = free.filter_map(|device| Some((cluster.device_size(pool, host, device)?, device)));
     match sized.filter(|(capacity, _)| *capacity >= size).min() {
         Some((_, device)) => Ok(Some(device.clone())),

@@ -54,7 +54,7 @@ pub(super) fn vm(
             (*original, vm_commands::find_undeleted_vm(cluster, *original, Precondition::default())?.spec.disks.clone())
         }
         BootContent::Snapshot(snapshot) => {
-            let found = snapshot::find_ready(cluster, project, snapshot, Precondition::default())?;
+            let found = &snapshot::find_ready(cluster, project, snapshot, Precondition::default())?;
             let original =
                 found.vm.as_ref().ok_or_else(|| refused(format!("snapshot {snapshot} is not of a whole VM")))?;
             (original.uid, original.spec.disks.clone())
@@ -166,7 +166,7 @@ fn find_original(
             Ok(Original { file, volume: Some(*uid), pool, class })
         }
         VolumeContent::Snapshot { name, volume } => {
-            let snapshot = snapshot::find_ready(cluster, &job.meta.project, name, Precondition::default())?;
+            let snapshot = &snapshot::find_ready(cluster, &job.meta.project, name, Precondition::default())?;
             let disk = snapshot.disks.iter().find(|disk| disk.volume == *volume);
             let disk = disk.ok_or_else(|| not_found("disk of that snapshot", volume))?;
             check_matches(spec, &disk.spec)?;

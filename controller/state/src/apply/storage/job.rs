@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_model::host::{Eviction, Host};
-use berth_model::storage::{CopiedDisk, CopyOptions, DiskFile, Job, JobAction, JobResult, Snapshot, VolumeRole};
+use berth_model::storage::{CopiedDisk, CopyOptions, DiskFile, Job, JobAction, JobResult, VolumeRole};
 use berth_model::vm::Vm;
 use berth_model::volume::Volume;
 use berth_model::{Bytes, HostUid, Meta, Name, Stamp, Uid, VmUid, VolumeUid};
@@ -162,7 +162,7 @@ pub(super) fn finish(
         }
         (JobAction::Verify, JobResult::Done) => {
             let key = snapshot_key(cluster, &job).ok_or_else(|| not_found("backup of job", uid))?;
-            let mut backup = Snapshot::clone(&cluster.storage.snapshots[&key]);
+            let mut backup = cluster.storage.snapshots[&key].unpack();
             backup.facts.verified_at = Some(cluster.last_entry_time);
             // Damage that was noted after the start may have come after the reading.
             if backup.meta.revision < job.meta.revision {
@@ -179,7 +179,7 @@ pub(super) fn finish(
         }
         (JobAction::Snapshot { .. }, JobResult::Copied { disks, consistency }) if disks.len() == job.copies.len() => {
             let key = snapshot_key(cluster, &job).ok_or_else(|| not_found("snapshot of job", uid))?;
-            let snapshot = cluster.storage.snapshots[&key].with_result(disks, consistency);
+            let snapshot = cluster.storage.snapshots[&key].unpack().with_result(disks, consistency);
             cluster.set_snapshot(changes, key, Some(snapshot));
         }
         (

@@ -136,7 +136,7 @@ pub(super) fn finish_merge(
 }
 
 fn change_snapshots(cluster: &mut Cluster, changes: &mut Vec<Change>, tree: Uid, change: impl Fn(&mut SnapshotDisk)) {
-    let snapshots: Vec<Snapshot> = cluster.snapshots_in_tree(tree).map(|(snapshot, _)| snapshot.clone()).collect();
+    let snapshots: Vec<Snapshot> = cluster.snapshots_in_tree(tree).map(|(snapshot, _)| snapshot.unpack()).collect();
     for mut snapshot in snapshots {
         let before = snapshot.disks.clone();
         snapshot.disks.iter_mut().filter(|disk| disk.file.tree() == Some(tree)).for_each(&change);

@@ -25,7 +25,7 @@ use berth_model::storage::BackupFacts;
 use berth_model::volume::Volume;
 use berth_model::{Uid, VolumeUid};
 
-pub(super) use backup::check_is_no_key;
+pub(super) use backup::{check_is_no_key, note_whether_vm_is_deleted};
 pub(super) use boot_disk::{check_spec_change, follow_size};
 pub(super) use copy::check_growth;
 pub(super) use group::{detach_merges, grow_in_group, leave_groups};

@@ -171,8 +171,7 @@ pub(super) fn delete(
     let storage = &cluster.storage;
     let classes = storage.classes.values().filter(|class| class.spec.pool == *name);
     let volumes = cluster.volumes.values().filter(|volume| volume.storage.pool_name() == name);
-    let snapshots =
-        storage.snapshots.values().filter(|snapshot| snapshot.disks.iter().any(|disk| disk.file.pool == *name));
+    let snapshots = storage.snapshots.values().filter(|snapshot| snapshot.volumes().any(|(_, _, pool)| pool == name));
     let jobs = cluster.running_jobs().filter(|job| job.files().any(|file| file.pool == *name));
     let guests = cluster.guest_clusters_by_name(None, None).filter(|guest| {
         guest.spec.etcd_backups.as_ref().is_some_and(|backups| backups.pool == *name)
@@ -181,7 +180,7 @@ pub(super) fn delete(
     let copies = cluster.pools().filter(|other| other.copy_source() == Some(name));
     let user = (volumes
         .map(|volume| format!("volume {} of project {}", cluster.volume_label(volume), volume.meta.project)))
-    .chain(snapshots.map(|snapshot| format!("snapshot {} of project {}", snapshot.meta.name, snapshot.meta.project)))
+    .chain(snapshots.map(|snapshot| format!("snapshot {} of project {}", snapshot.name, snapshot.project())))
     .chain(copies.map(|copy| format!("its copy {}", copy.meta.name)))
     .chain(classes.map(|class| format!("storage class {}", class.meta.name)))
     .chain(guests.map(|guest| format!("guest cluster {} of project {}", guest.meta.name, guest.meta.project)))

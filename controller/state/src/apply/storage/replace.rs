@@ -139,7 +139,7 @@ pub(super) fn restore(
     expect: Precondition,
     scope: Scope<'_>,
 ) -> Result<Outcome, Rejection> {
-    let snapshot = snapshot::find_ready(cluster, project, name, expect)?;
+    let snapshot = &snapshot::find_ready(cluster, project, name, expect)?;
     let mut job = job::new(cluster, job, project, JobAction::Restore, format!("restore {name}"));
     job.snapshot = Some(name.clone());
     let mut requests = Vec::new();

@@ -14,12 +14,12 @@ use crate::storage::{NewObject, SnapshotSource};
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
 
 /// Finds a snapshot that is completely written.
-pub(super) fn find_ready<'a>(
-    cluster: &'a Cluster,
+pub(super) fn find_ready(
+    cluster: &Cluster,
     project: &Name,
     name: &Name,
     expect: Precondition,
-) -> Result<&'a Arc<Snapshot>, Rejection> {
+) -> Result<Arc<Snapshot>, Rejection> {
     let snapshot = cluster.snapshot(project, name).ok_or_else(|| not_found("snapshot", name))?;
     check_revision("snapshot", name, snapshot.meta.revision, expect)?;
     // An unfinished snapshot has a running job, which the rejection names.
@@ -30,7 +30,8 @@ pub(super) fn find_ready<'a>(
 }
 
 pub(super) fn check_unused(cluster: &Cluster, project: &Name, name: &Name) -> Result<(), Rejection> {
-    let disks = cluster.snapshot(project, name).map_or(&[][..], |snapshot| &snapshot.disks);
+    let snapshot = cluster.snapshot(project, name);
+    let disks = snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.disks);
     // A restore into another project cannot name it.
     let reads_it = |job: &Job| {
         job.snapshot.is_none()
@@ -130,7 +131,7 @@ pub(super) fn delete(
     name: &Name,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
-    let snapshot = Arc::clone(find_ready(cluster, project, name, expect)?);
+    let snapshot = find_ready(cluster, project, name, expect)?;
     backup::check_writable(cluster, snapshot.backup_pool())?;
     // A restore or a clone may still be reading its files.
     check_unused(cluster, project, name)?;
@@ -153,7 +154,7 @@ pub(super) fn store_damage(
     let before = before.ok_or_else(|| not_found("backup", name))?;
     check_revision("backup", name, before.meta.revision, expect)?;
     if before.damage.get(&file) != damage {
-        let mut backup = Snapshot::clone(before);
+        let mut backup = Arc::unwrap_or_clone(before);
         match damage {
             Some(damage) => backup.damage.insert(file, damage.clone()),
             None => backup.damage.remove(&file),

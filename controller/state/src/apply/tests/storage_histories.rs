@@ -43,7 +43,7 @@ pub(super) fn command(world: &World, serial: u32, kind: u8, a: usize, b: usize) 
     Some(match kind {
         0 | 1 => create_vm(BootContent::Image),
         2 => create_vm(BootContent::Vm(vm?.uid())),
-        3 => create_vm(BootContent::Snapshot(snapshot?.meta.name.clone())),
+        3 => create_vm(BootContent::Snapshot(snapshot?.name.clone())),
         4 => create_vm(BootContent::Volume(volume?)),
         5 | 6 => create_volume_in(serial, pool, VolumeContent::Spec),
         7 => create_volume_in(serial, pool, VolumeContent::Volume(any_disk?)),
@@ -70,12 +70,12 @@ pub(super) fn command(world: &World, serial: u32, kind: u8, a: usize, b: usize) 
         23 => StorageCommand::RestoreSnapshot {
             job,
             project,
-            name: snapshot?.meta.name.clone(),
+            name: snapshot?.name.clone(),
             expect: ANY,
             parts: RestoredParts::Disks,
         }
         .into(),
-        24 => StorageCommand::DeleteSnapshot { project, name: snapshot?.meta.name.clone(), expect: ANY }.into(),
+        24 => StorageCommand::DeleteSnapshot { project, name: snapshot?.name.clone(), expect: ANY }.into(),
         25 => StorageCommand::ProtectVolume { volume: any_disk?, is_protected: b < 128, expect: ANY }.into(),
         26 => Body::UpdateVolume {
             volume: volume_uid(b as u128 % 9),

@@ -33,6 +33,7 @@ stored_enum! {
         #[since(4)] SetCopy { pool: Name, settings: Option<CopySettings> },
         #[since(4)] NoteCopy { pool: Uid, began_at: Timestamp, failure: String },
         #[since(4)] Exclude { volume: VolumeUid, is_excluded: bool, expect: Precondition },
+        #[since(4)] ExpireAfterVm { backup: BackupRef },
     }
 }
 
@@ -55,6 +56,7 @@ stored_struct! {
         max_running: u32,
         bandwidth: Option<Bytes>;
         #[tag(1670, since = 4)] time_zone: TimeZone,
+        #[tag(1686, since = 4)] keeps_deleted: Option<Millis>,
     }
     PoolBackups = model::storage::PoolBackups {
         access: PoolAccess,
@@ -67,6 +69,7 @@ stored_struct! {
     BackupFacts = model::storage::BackupFacts {
         schedule: Option<(Name, Timestamp)>, is_full: bool, verified_at: Option<Timestamp>, is_bare: bool;
         #[tag(1681, since = 4)] excluded: Vec<Name>,
+        #[tag(1687, since = 4)] vm_deleted_at: Option<Timestamp>,
     }
     SavedBackup = crate::storage::SavedBackup { backup: Snapshot, vm: Option<SavedVm>, volumes: Vec<SavedVolume> }
     SavedVm = crate::storage::SavedVm {

@@ -19,12 +19,14 @@ stored_enum! {
         SetSingleSignOn(provider: Option<Box<SingleSignOn>>),
         NoteProblems { message: Uid, begun: Vec<Problem>, ended: Vec<String> },
         NoteDelivery { receiver: Name, result: DeliveryResult },
+        SetAuditRetention(span: Millis),
     }
 }
 
 stored_struct! {
     Settings = settings::Settings {
-        meta: Meta, receivers: Vec<(Name, Receiver)>, silences: Vec<Silence>, single_sign_on: Option<SingleSignOn>,
+        meta: Meta, receivers: Vec<(Name, Receiver)>, silences: Vec<Silence>, single_sign_on: Option<SingleSignOn>;
+        #[tag(1688, since = 4)] audit_retention: Option<Millis>,
     }
     Receiver = settings::Receiver {
         url: String, from: String, to: Vec<String>, user: String, secret: Option<SecretRef>, ca: String,

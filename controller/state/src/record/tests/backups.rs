@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_model::network::{DnsConfig, Link, MacAddress, NicAddress};
-use berth_model::storage::{BackupFacts, PoolAccess, SecretRef, Snapshot};
+use berth_model::storage::{BackupFacts, BackupSchedule, PoolAccess, SecretRef};
 use berth_model::testing::{NOW, host_uid, name, operator_actor, vm_spec, volume_uid};
 use berth_model::vm::NicSpec;
 use berth_model::{Bytes, Millis};
@@ -13,6 +13,7 @@ use crate::kinds::StoredObject;
 use crate::record::{
     decode_batch, decode_saved_backup, decode_snapshot, encode_batch, encode_saved_backup, encode_snapshot,
 };
+use crate::settings::SettingsCommand;
 use crate::storage::{
     BackupCommand, BackupRef, Recreation, SavedBackup, SavedNetwork, SavedVm, SavedVolume, SnapshotSource,
 };
@@ -47,11 +48,12 @@ fn backups_golden_bytes() {
         verified_at: Some(NOW),
         is_bare: false,
         excluded: Vec::new(),
+        vm_deleted_at: None,
     };
     let create = BackupCommand::Create { backup: new_object("a"), source, pool: pool(), freeze: Millis(1), facts };
     world.apply_ok(create.clone().into());
     world.finish_jobs(true);
-    let snapshot = Snapshot::clone(world.cluster.backups_in(&pool()).next().unwrap());
+    let snapshot = world.cluster.backups_in(&pool()).next().unwrap().unpack();
     let (backup, host) = (|| BackupRef::of(&snapshot), Some(host_uid(1)));
     let volumes = vec![SavedVolume {
         source: volume_uid(1),
@@ -114,4 +116,30 @@ fn take_over_golden_bytes() {
     let written = [("Batch".into(), encode_batch(&batch).unwrap())];
     assert_golden("cluster-4-backups.hex", include_str!("../golden/cluster-4-backups.hex"), &written);
     assert_eq!(decode_batch(&written[0].1).unwrap(), batch);
+}
+
+#[test]
+fn retention_golden_bytes() {
+    let (mut world, vm) = World::with_vm_on_current_hosts();
+    let (span, source) = (Millis::seconds(40 * 86_400), SnapshotSource::Vm(vm));
+    let facts =
+        BackupFacts { schedule: Some((name("nightly"), NOW)), vm_deleted_at: Some(NOW), ..BackupFacts::default() };
+    let mut bodies = vec![
+        put_schedule(BackupSchedule { keeps_deleted: Some(span), ..daily_schedule() }),
+        SettingsCommand::SetAuditRetention(span).into(),
+        BackupCommand::Create { backup: new_object("a"), source, pool: name("vault"), freeze: Millis(1), facts }.into(),
+    ];
+    for body in &bodies {
+        world.apply_ok(body.clone());
+    }
+    bodies
+        .push(BackupCommand::ExpireAfterVm { backup: world.cluster.backups_of_vm(vm).next().unwrap().to_ref() }.into());
+    assert_eq!(bodies.iter().map(Body::required_cluster_version).collect::<Vec<_>>(), [4; 4]);
+    let commands = bodies.into_iter().map(|body| Command { request: None, actor: operator_actor(), body }).collect();
+    let batch = Batch { proposed_at: NOW, commands };
+    let settings = StoredObject::Settings(Box::new(world.cluster.settings.as_deref().unwrap().clone()));
+    let written = [("Batch".into(), encode_batch(&batch).unwrap()), ("Settings".into(), settings.encode())];
+    assert_golden("cluster-4-retention.hex", include_str!("../golden/cluster-4-retention.hex"), &written);
+    assert_eq!(decode_batch(&written[0].1).unwrap(), batch);
+    assert!(decode_snapshot(&encode_snapshot(&world.cluster).unwrap()).unwrap() == world.cluster);
 }

@@ -29,7 +29,7 @@ fn layers_golden_bytes() {
     .into();
     world.apply_ok(create.clone());
     world.finish_jobs(true);
-    let snapshot = model::Snapshot::clone(world.cluster.snapshot(&project, &name("s")).unwrap());
+    let snapshot = model::Snapshot::clone(&world.cluster.snapshot(&project, &name("s")).unwrap());
     world.apply_ok(delete_snapshot("s"));
     world.apply_ok(merge_layers(vm.0));
 
@@ -69,7 +69,7 @@ fn layers_golden_bytes() {
 fn restores_golden_bytes() {
     let (mut world, vm) = World::with_vm_on_current_hosts();
     world.apply_ok(create_snapshot("b", SnapshotSource::Vm(vm), Some("vault")));
-    let mut backup = model::Snapshot::clone(world.cluster.snapshot(&Name::default_project(), &name("b")).unwrap());
+    let mut backup = model::Snapshot::clone(&world.cluster.snapshot(&Name::default_project(), &name("b")).unwrap());
     backup.facts.excluded = vec![name("scratch")];
     let (volume, settings) = (
         VolumeUid(vm.0),

@@ -196,7 +196,7 @@ fn storage_snapshot_golden_bytes() {
 fn cluster_version_3_golden_bytes() {
     let mut world = world_with_all_jobs();
     let (project, object_name, expect) = (Name::default_project(), name("backup"), Precondition::default());
-    let backup = |world: &World| (**world.cluster.snapshot(&project, &object_name).unwrap()).clone();
+    let backup = |world: &World| (*world.cluster.snapshot(&project, &object_name).unwrap()).clone();
     let file = backup(&world).disks[0].file.id;
     let damage = Some("rot".into());
     let note = Body::from(StorageCommand::NoteDamage {

@@ -522,6 +522,7 @@ pub(super) fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, St
         row!("SettingsService/DeleteReceiver", ClusterAdmins, DeleteReceiverRequest {}),
         row!("SettingsService/TestReceiver", ClusterAdmins, TestReceiverRequest {}),
         row!("SettingsService/ConfigureSingleSignOn", ClusterAdmins, ConfigureSingleSignOnRequest {}),
+        row!("SettingsService/ConfigureAudit", ClusterAdmins, ConfigureAuditRequest { retention_ms: 400 * 86_400_000 }),
         row!("LoginService/StartPasskeyLogin", Anyone, StartPasskeyLoginRequest {}),
         row!("LoginService/GetLoginOptions", Anyone, GetLoginOptionsRequest {}),
         row!("LoginService/StartSingleSignOn", Anyone, StartSingleSignOnRequest {}),

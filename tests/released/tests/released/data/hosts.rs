@@ -112,8 +112,8 @@ fn released_backups_of_volumes_are_restored() {
         let repository = Repository::new(Location::Directory(vault), pool.meta.uid);
         repository.check_marker().unwrap();
 
-        let disks = cluster.storage.snapshots.values().flat_map(|snapshot| &snapshot.disks);
-        let backups: Vec<_> = disks.map(|disk| &disk.file).filter(|file| file.pool == pool.meta.name).collect();
+        let disks = cluster.storage.snapshots.values().flat_map(|snapshot| snapshot.unpack().disks);
+        let backups: Vec<_> = disks.map(|disk| disk.file).filter(|file| file.pool == pool.meta.name).collect();
         assert_eq!(backups.len(), 2, "a full and an incremental backup");
         for backup in backups {
             let disk = dir.path().join("disk.raw");

@@ -19,10 +19,10 @@ pub(in crate::world) fn apply_with_bug(
     match bug {
         InjectedBug::DrainIgnoresJobs => {
             let applied = apply(cluster, batch);
-            for (host, drain) in cluster.drains.clone() {
+            for (&host, drain) in &cluster.drains.clone() {
                 if drain.state == DrainState::Running && drain.remaining.is_empty() {
                     let done =
-                        Drain { state: DrainState::Done, state_since: cluster.last_entry_time, ..Drain::clone(&drain) };
+                        Drain { state: DrainState::Done, state_since: cluster.last_entry_time, ..Drain::clone(drain) };
                     cluster.drains.insert(host, Arc::new(done));
                 }
             }

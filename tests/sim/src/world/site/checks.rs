@@ -38,7 +38,7 @@ struct Wait {
 }
 
 fn is_scheduled(state: &Cluster, job: &Job) -> bool {
-    state.snapshot_of_job(job).is_some_and(|backup| backup.facts.schedule.is_some()) && job.action != JobAction::Restore
+    state.snapshot_of_job(job).is_some_and(|backup| backup.schedule().is_some()) && job.action != JobAction::Restore
 }
 
 pub(super) fn is_tied(vm: &Vm) -> bool {

@@ -121,19 +121,13 @@ impl World {
                     .storage
                     .snapshots
                     .values()
-                    .filter(|snapshot| {
-                        snapshot.vm.as_ref().is_some_and(|of| stopped.iter().any(|vm| vm.uid() == of.uid))
-                    })
+                    .filter(|snapshot| snapshot.vm().is_some_and(|of| stopped.iter().any(|vm| vm.uid() == of.uid)))
                     .collect();
-                return Some(Operation::Storage(StorageOperation::RestoreSnapshot(
-                    rng.try_pick(&names)?.meta.name.clone(),
-                )));
+                return Some(Operation::Storage(StorageOperation::RestoreSnapshot(rng.try_pick(&names)?.name.clone())));
             }
             91..93 => {
                 let names: Vec<_> = state.storage.snapshots.values().filter(|snapshot| !snapshot.is_backup()).collect();
-                return Some(Operation::Storage(StorageOperation::DeleteSnapshot(
-                    rng.try_pick(&names)?.meta.name.clone(),
-                )));
+                return Some(Operation::Storage(StorageOperation::DeleteSnapshot(rng.try_pick(&names)?.name.clone())));
             }
             93 => Body::RenameVm { vm: vm.uid(), name: format!("vm-{uid}").parse().ok()?, expect: ANY },
             94..97 => {

@@ -220,7 +220,7 @@ impl World {
             .volumes
             .iter()
             .filter_map(|(uid, (content, _))| Some((state.volume_file(&*state.volume(*uid)?)?, *content)));
-        let disks = state.storage.snapshots.values().flat_map(|snapshot| &snapshot.disks);
+        let disks = state.storage.snapshots.values().flat_map(|snapshot| snapshot.unpack().disks);
         let snapshots = disks.filter_map(|disk| Some((disk.file.clone(), *expectations.snapshots.get(&disk.file.id)?)));
         let wrong = volumes.chain(snapshots).find(|(file, expected)| self.content_of(file) != Some(*expected));
         if let Some((file, expected)) = wrong.filter(|_| self.restored_at == 0) {
