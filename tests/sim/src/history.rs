@@ -99,6 +99,7 @@ pub(crate) fn run_plan(
         injected_bug,
         is_verbose,
         is_thorough: true,
+        needs_files: false,
         aimed_faults_end_at: plan.faults_end_at,
         failover: plan.failover.clone(),
     };

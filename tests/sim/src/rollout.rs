@@ -169,6 +169,7 @@ impl Story {
             injected_bug: None,
             is_verbose: false,
             is_thorough: false,
+            needs_files: hosts <= RACK_SIZE,
             aimed_faults_end_at: 0,
             failover: None,
         };

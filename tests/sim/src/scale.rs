@@ -91,6 +91,7 @@ pub fn run(args: ScaleArgs, mut progress: impl FnMut(usize, u64)) -> Result<Repo
         injected_bug: None,
         is_verbose: false,
         is_thorough: false,
+        needs_files: false,
         aimed_faults_end_at: 0,
         failover: None,
     };

@@ -82,7 +82,8 @@ impl Story {
         for vm in state.vms.keys() {
             assert!(
                 state.backups_of_vm(*vm).any(|backup| backup.is_good() && now.since(backup.created_at) < DAY),
-                "{vm} has no backup at {now}"
+                "{vm} has no backup at {now}; its last job: {:?}",
+                state.storage.jobs.values().filter(|job| job.vm == Some(*vm)).max_by_key(|job| job.meta.revision)
             );
         }
         let mut figures = Figures::from([

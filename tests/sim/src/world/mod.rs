@@ -193,6 +193,8 @@ pub(crate) struct Settings {
     pub(crate) is_verbose: bool,
     /// Whether restarting controllers decode their state from a snapshot, and scans of hosts may show an older state.
     pub(crate) is_thorough: bool,
+    /// Whether disks are files in pools, as they always are if guests write to them.
+    pub(crate) needs_files: bool,
     /// Until this time, migrations and fences attract faults.
     pub(crate) aimed_faults_end_at: u64,
     /// Without it, hosts have no keepers.
@@ -203,6 +205,10 @@ impl Settings {
     /// Whether guests write to files and send packets. A thousand directories of 50,000 NICs would not fit into memory.
     pub(crate) fn has_guest_activity(&self) -> bool {
         self.scope != Scope::Vms && self.is_thorough
+    }
+
+    fn has_files(&self) -> bool {
+        self.needs_files || self.has_guest_activity()
     }
 
     pub(crate) fn has_directories(&self) -> bool {

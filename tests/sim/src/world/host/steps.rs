@@ -193,7 +193,7 @@ impl World {
         if let (Step::Start(spec), true) = (step, result.is_ok()) {
             self.checker.check_start(number, vm, spec.metadata.stamp, spec.metadata.restart_count);
         }
-        if result.is_ok() && self.settings.has_guest_activity() {
+        if result.is_ok() && self.settings.has_files() {
             self.apply_step_to_files(number, step);
         }
         if result.is_ok() && matches!(step, Step::Shutdown(_)) {

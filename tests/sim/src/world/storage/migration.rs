@@ -14,7 +14,7 @@ fn file_on_target(host: usize, arrival: &Arrival, volume: VolumeUid) -> FileKey 
 
 impl World {
     pub(in crate::world) fn create_arriving_disks(&mut self, target: usize, arrival: &Arrival) {
-        for volume in arrival.local_disks.iter().filter(|_| self.settings.has_guest_activity()) {
+        for volume in arrival.local_disks.iter().filter(|_| self.settings.has_files()) {
             self.storage.files.entry(file_on_target(target, arrival, *volume)).or_default();
         }
     }
