@@ -145,7 +145,7 @@ fn member_name(number: usize) -> String {
 pub(crate) struct Member {
     name: String,
     pub(crate) api: SocketAddr,
-    peer: SocketAddr,
+    pub(crate) peer: SocketAddr,
     metrics: SocketAddr,
     data: PathBuf,
     child: Option<Child>,
@@ -306,7 +306,11 @@ impl<'a> Cluster<'a> {
     /// Waits until all members answer, report the same leader and have applied the same entries. Returns the
     /// leader's index and term.
     pub(crate) async fn settled(&mut self) -> Result<(usize, u64)> {
-        let deadline = Instant::now() + READY;
+        self.settled_within(READY).await
+    }
+
+    pub(crate) async fn settled_within(&mut self, limit: Duration) -> Result<(usize, u64)> {
+        let deadline = Instant::now() + limit;
         loop {
             for member in &mut self.members {
                 if let Some(child) = &mut member.child

@@ -5,6 +5,7 @@
 //! of each process is shown, so that you can see what limits the results. The hosts stand for 1,000 other machines, so
 //! their process has a higher priority than the measured ones.
 
+mod backups;
 mod bmcs;
 pub(crate) mod drive;
 mod rack;
@@ -43,6 +44,9 @@ pub(crate) struct Args {
     /// Number of VMs [default: 50 per host, with --quick 20]
     #[arg(long)]
     vms: Option<u64>,
+    /// Number of backups of each VM. One member misses them, and catches up afterwards
+    #[arg(long, default_value_t = 0)]
+    backups: u64,
     /// Keep the cluster running for this time before the end, in seconds, to inspect it with other tools
     #[arg(long, default_value_t = 0)]
     linger: u64,
@@ -55,6 +59,8 @@ pub(crate) struct Args {
 const EMPTY_FOR: Duration = Duration::from_secs(5);
 /// Pause before the idle cluster is measured.
 const REST: Duration = Duration::from_secs(10);
+/// Time limit for a member to read a large state.
+const CATCH_UP: Duration = Duration::from_secs(600);
 /// Number of VMs created per second while the delay until hosts receive them is measured.
 const PACE: u64 = 50;
 /// One in so many hosts is in the rack that is lost: 40 of 1,000, with about 2,000 VMs.
@@ -65,6 +71,7 @@ const UPDATES: usize = 16;
 /// Metrics of the controllers.
 const COMMANDS: &str = "berth_commands_applied_total";
 const LOG_BYTES: &str = "berth_raft_appended_bytes_total";
+const LOST_HOSTS: &str = r#"berth_hosts{liveness="lost"}"#;
 const HEARTBEATS: &str = "berth_host_heartbeats_total";
 
 pub(crate) fn run(args: &Args) -> Result<()> {
@@ -96,11 +103,15 @@ async fn measure(args: &Args) -> Result<()> {
     scale.empty().await?;
     let [rack, fleet] = scale.join(&dir).await?;
     let new_vms_per_s = scale.create([&rack, &fleet]).await?;
+    if args.backups > 0 {
+        scale.back_up(args.backups).await?;
+    }
     scale.idle().await?;
     scale.read().await?;
     scale.told(&fleet).await?;
     sleep(Duration::from_secs(args.linger)).await;
     scale.failover().await?;
+    scale.count_lost_hosts().await?;
     scale.lose_rack(rack, new_vms_per_s).await?;
     fleet.stop().await?;
     scale.cluster.discard().await?;
@@ -243,11 +254,32 @@ impl Scale<'_> {
         ));
         self.show_mix(&placed);
         self.metric("vms_per_s", vms / elapsed, "1/s", Better::Higher);
+        let cpu_s = after.cpu[before.leader] - before.cpu[before.leader];
+        self.metric("leader_cpu_ms_per_vm", 1e3 * cpu_s / vms, "ms", Better::Lower);
         self.metric("commands_per_vm", to_f64(after.commands - before.commands) / vms, "count", Better::Lower);
         self.metric("log_bytes_per_vm", to_f64(after.log_bytes - before.log_bytes) / vms, "bytes", Better::Lower);
         self.metric("leader_rss_bytes", to_f64(usage::memory(leader)?), "bytes", Better::Lower);
         self.metric("leader_peak_rss_bytes", to_f64(usage::most_memory(leader)?), "bytes", Better::Lower);
         Ok(vms / elapsed)
+    }
+
+    async fn back_up(&mut self, days: u64) -> Result<()> {
+        let before = self.moment().await?;
+        let absent = (before.leader + 1) % self.cluster.members.len();
+        self.cluster.kill(absent).await?;
+        let leader = &self.cluster.members[before.leader];
+        let (pid, member) = (leader.pid()?, wire::credentials(&self.keys.member_folder(absent))?);
+        let (memory, mut drive) = (usage::memory(pid)?, Drive::new(&leader.api.to_string(), self.keys));
+        backups::add(wire::channel(&leader.peer.to_string(), &member), &mut drive, days).await?;
+        self.cluster.spawn(absent)?;
+        let started = Instant::now();
+        self.cluster.settled_within(CATCH_UP).await?;
+        self.metric("member_catches_up_s", started.elapsed().as_secs_f64(), "s", Better::Lower);
+        self.moment_since(&before).await?;
+        let growth = usage::memory(pid)?.saturating_sub(memory);
+        self.metric("leader_bytes_per_backup", to_f64(growth) / to_f64(days * self.vms), "bytes", Better::Lower);
+        self.metric("leader_peak_rss_with_backups_bytes", to_f64(usage::most_memory(pid)?), "bytes", Better::Lower);
+        Ok(())
     }
 
     fn show_mix(&mut self, placed: &Placed) {
@@ -341,12 +373,22 @@ impl Scale<'_> {
         self.report.progress(format_args!("first VM accepted {accepted:.2} s after the leader was killed"));
         self.metric("leader_kill_to_next_placement_s", gap, "s", Better::Lower);
         self.cluster.spawn(leader)?;
+        self.cluster.settled_within(CATCH_UP).await?;
+        Ok(())
+    }
+
+    /// Looks once a second, while the hosts find the new leader.
+    async fn count_lost_hosts(&mut self) -> Result<()> {
+        let ((leader, _), mut lost) = (self.cluster.settled().await?, 0);
+        for _ in 0..2 * self.rest {
+            lost = lost.max(self.cluster.metrics(leader).await?.value(LOST_HOSTS)?);
+            sleep(Duration::from_secs(1)).await;
+        }
+        self.metric("hosts_lost_after_leader_kill", to_f64(lost), "count", Better::Lower);
         Ok(())
     }
 
     async fn lose_rack(&mut self, fleet: Fleet, new_vms_per_s: f64) -> Result<()> {
-        // The hosts find the new leader.
-        sleep(REST).await;
         let before = self.moment().await?;
         let channel = wire::channel(&self.cluster.members[before.leader].api.to_string(), &self.keys.client);
         let hosts = (1..=self.rack_size()).map(host_name).collect();

@@ -26,6 +26,9 @@ pub(crate) mod proto {
     pub(crate) mod etcdserverpb {
         tonic::include_proto!("etcdserverpb");
     }
+    pub(crate) mod raft {
+        tonic::include_proto!("berth.raft.v1");
+    }
     pub(crate) mod counters {
         tonic::include_proto!("berth.bench.v1");
     }

@@ -145,7 +145,11 @@ impl Drive {
         }
     }
 
-    async fn page(&mut self, consistency: v1::Consistency, page_token: String) -> Result<v1::ListVmsResponse> {
+    pub(super) async fn page(
+        &mut self,
+        consistency: v1::Consistency,
+        page_token: String,
+    ) -> Result<v1::ListVmsResponse> {
         let consistency = consistency.into();
         let request = v1::ListVmsRequest { consistency, page_size: PAGE, page_token, ..v1::ListVmsRequest::default() };
         Ok(self.clients[0].list_vms(request).await?.into_inner())
