@@ -71,7 +71,7 @@ const UPDATES: usize = 16;
 /// Metrics of the controllers.
 const COMMANDS: &str = "berth_commands_applied_total";
 const LOG_BYTES: &str = "berth_raft_appended_bytes_total";
-const LOST_HOSTS: &str = r#"berth_hosts{liveness="lost"}"#;
+const LOST_HOSTS: &str = r#"berth_hosts{liveness="Lost"}"#;
 const HEARTBEATS: &str = "berth_host_heartbeats_total";
 
 pub(crate) fn run(args: &Args) -> Result<()> {
