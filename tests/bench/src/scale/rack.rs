@@ -85,6 +85,8 @@ async fn enable_failover(channel: &Channel, hosts: &BTreeSet<String>) -> Result<
     let settings = v1::UpdateFailoverSettingsRequest {
         write: Some(load::write()),
         mode: v1::FailoverMode::Bmc.into(),
+        // Hosts that fall silent together would get ten minutes to boot.
+        boot_time_ms: Some(0),
         ..v1::UpdateFailoverSettingsRequest::default()
     };
     failover.update_failover_settings(settings).await?;
