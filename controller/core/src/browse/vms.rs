@@ -11,7 +11,7 @@ use berth_state::Cluster;
 use imbl::ordmap::DiffItem;
 
 use super::Window;
-use super::bits::Bits;
+use super::bits::{Bits, SparseBits};
 use super::text::{SearchText, TextIndex, searchable};
 use crate::reader::Reader;
 use crate::selector::Selector;
@@ -157,10 +157,11 @@ impl Row {
     }
 }
 
-/// Above this many changes at once, sorting again is quicker than moving each VM in each order.
-const MAX_MOVES: usize = 2000;
 /// Up to this many matches are sorted, which is quicker than looking for them in an order of all VMs.
 const MAX_SORTED: usize = 64;
+
+/// The numbers that have lost their places.
+type MovedByOrder = [Bits; VmOrder::ALL.len()];
 
 #[derive(Debug, Default)]
 pub(super) struct VmIndex {
@@ -169,7 +170,7 @@ pub(super) struct VmIndex {
     numbers: BTreeMap<VmUid, usize>,
     free_numbers: Vec<usize>,
     all: Bits,
-    facets: BTreeMap<Facet, Bits>,
+    facets: BTreeMap<Facet, SparseBits>,
     texts: TextIndex,
     /// One for each [`VmOrder`].
     orders: [Vec<usize>; VmOrder::ALL.len()],
@@ -178,33 +179,30 @@ pub(super) struct VmIndex {
 impl VmIndex {
     /// `old` is the state that it shows now.
     pub(super) fn advance(&mut self, old: &Cluster, new: &Cluster) {
-        let changed = changed_vms(old, new);
-        let keeps_orders = changed.len() <= MAX_MOVES;
-        for uid in changed {
-            self.replace(uid, new.vms.get(&uid).map(|vm| Row::of(new, vm)), keeps_orders);
+        let (mut changed, mut moved) = (Bits::default(), MovedByOrder::default());
+        for uid in changed_vms(old, new) {
+            changed.insert(self.replace(uid, new.vms.get(&uid).map(|vm| Row::of(new, vm)), &mut moved));
         }
-        if !keeps_orders {
-            let mut by_name: Vec<usize> = self.all.numbers().collect();
-            by_name.sort_unstable_by(|a, b| VmOrder::Name.compare(self.row(*a), self.row(*b)));
-            self.orders = VmOrder::ALL.map(|order| {
-                let mut numbers = by_name.clone();
-                numbers.sort_by(|a, b| order.compare_keys(self.row(*a), self.row(*b)));
-                numbers
-            });
+        changed.intersect(&self.all);
+        let mut by_name: Vec<usize> = changed.numbers().collect();
+        by_name.sort_unstable_by(|a, b| VmOrder::Name.compare(self.row(*a), self.row(*b)));
+        for (order, moved) in VmOrder::ALL.into_iter().zip(&moved).filter(|(_, moved)| moved.count() > 0) {
+            self.reorder(order, moved, &by_name);
         }
     }
 
-    fn replace(&mut self, uid: VmUid, new: Option<Row>, keeps_orders: bool) {
+    /// Returns the number of the VM.
+    fn replace(&mut self, uid: VmUid, new: Option<Row>, moved: &mut MovedByOrder) -> usize {
         let number = self.numbers.get(&uid).copied().or_else(|| self.free_numbers.pop()).unwrap_or_else(|| {
             self.rows.push(None);
             self.rows.len() - 1
         });
-        if keeps_orders {
-            for order in VmOrder::ALL {
-                self.reorder(order, number, new.as_ref());
+        let old = self.rows[number].take();
+        for (order, moved) in VmOrder::ALL.into_iter().zip(moved) {
+            if old.as_ref().zip(new.as_ref()).is_none_or(|(old, new)| order.compare(old, new).is_ne()) {
+                moved.insert(number);
             }
         }
-        let old = self.rows[number].take();
         let [old_text, new_text] = [&old, &new].map(|row| row.as_ref().map_or("", |row| row.text.as_str()));
         if old_text != new_text {
             self.texts.remove(number, old_text);
@@ -231,23 +229,29 @@ impl VmIndex {
             self.free_numbers.push(number);
         }
         self.rows[number] = new;
+        number
     }
 
-    /// Moves a number to the place of its new row. `rows` still has the old one.
-    fn reorder(&mut self, order: VmOrder, number: usize, new: Option<&Row>) {
-        let old = self.rows[number].as_ref();
-        if old.zip(new).is_some_and(|(old, new)| order.compare(old, new).is_eq()) {
-            return;
-        }
+    /// Gives the moved numbers their new places in one pass. `by_name` includes those that still have a row.
+    fn reorder(&mut self, order: VmOrder, moved: &Bits, by_name: &[usize]) {
+        let mut arriving: Vec<usize> = by_name.iter().copied().filter(|number| moved.contains(*number)).collect();
+        arriving.sort_by(|a, b| order.compare_keys(self.row(*a), self.row(*b)));
         let mut numbers = std::mem::take(&mut self.orders[order as usize]);
-        let place = |numbers: &[usize], row: &Row| {
-            numbers.partition_point(|other| order.compare(self.row(*other), row).is_lt())
-        };
-        if let Some(old) = old {
-            numbers.remove(place(&numbers, old));
-        }
-        if let Some(new) = new {
-            numbers.insert(place(&numbers, new), number);
+        numbers.retain(|number| !moved.contains(*number));
+        let mut end = numbers.len();
+        numbers.resize(end + arriving.len(), 0);
+        // From the back, so that each number is shifted once.
+        for (earlier_arrivals, number) in arriving.into_iter().enumerate().rev() {
+            let is_before = |other: &usize| order.compare(self.row(*other), self.row(number)).is_lt();
+            // VMs that are created together are often neighbours.
+            let place = if numbers[..end].last().is_none_or(is_before) {
+                end
+            } else {
+                numbers[..end].partition_point(is_before)
+            };
+            numbers.copy_within(place..end, place + earlier_arrivals + 1);
+            numbers[place + earlier_arrivals] = number;
+            end = place;
         }
         self.orders[order as usize] = numbers;
     }
