@@ -6,6 +6,7 @@ mod queues;
 mod retention;
 mod scan;
 mod schedule;
+mod state_file;
 mod status;
 mod warnings;
 
@@ -18,6 +19,7 @@ pub(crate) use description::{describe, written_by};
 pub use plan::{PlannedRestore, RestoreSelection};
 pub(crate) use scan::{Next, Scan};
 pub(crate) use schedule::Scheduler;
+pub(crate) use state_file::StateFile;
 pub(crate) use status::all_schedules;
 pub use status::{VmBackups, is_overdue, next_backup_at, schedules};
 pub use warnings::{

@@ -5,22 +5,21 @@ use std::collections::BTreeMap;
 use berth_model::session::UserData;
 use berth_model::storage::{BackupAction, BackupSchedule, Pool, Retention, StatePart};
 use berth_model::{HostUid, Millis, Name, Timestamp, Uid};
-use berth_state::backup;
 use berth_state::storage::BackupCommand;
 
 use super::duty::{Duty, Step};
-use crate::backups::{host_after, schedules};
+use crate::backups::{StateFile, host_after, schedules};
 use crate::ports::CallError;
 
 /// Half of what a host takes in one request.
-const PART_BYTES: usize = 2 << 20;
+const PART_BYTES: u64 = 2 << 20;
 /// How late a backup may start in a cluster in which nothing changes.
 const INTERVAL: Millis = Millis::seconds(5);
 const RETRY_DELAY: Millis = Millis::seconds(60);
 
 #[derive(Default)]
 pub(super) struct StateBackups {
-    /// One at a time, because each holds the whole state in memory.
+    /// One at a time, because each keeps an old state in memory.
     upload: Option<Upload>,
     /// By the UID of the pool: the number of failures, and when to try again.
     failures: BTreeMap<Uid, (usize, Millis)>,
@@ -33,7 +32,7 @@ struct Upload {
     schedule: Name,
     series: String,
     saved_at: Timestamp,
-    file: Vec<u8>,
+    file: StateFile,
     sent_parts: u32,
 }
 
@@ -60,14 +59,12 @@ impl Duty for StateBackups {
                 continue;
             }
             let Some(host) = host_after(view, pool, failures) else { continue };
-            let header = backup::header(view, &format!("schedule {name}"), now);
-            match backup::write(Vec::new(), &header, view) {
+            let cluster = view.info.map(|info| info.id.to_string()).unwrap_or_default();
+            match StateFile::new(view.clone(), format!("schedule {name}"), now) {
                 Ok(file) => {
-                    let (pool, schedule, series) = (pool.clone(), name.clone(), format!("{}-{name}", header.cluster));
+                    let (pool, schedule, series) = (pool.clone(), name.clone(), format!("{cluster}-{name}"));
                     return self
-                        .upload
-                        .insert(Upload { host, pool, schedule, series, saved_at: now, file, sent_parts: 0 })
-                        .send_next(step);
+                        .advance(Upload { host, pool, schedule, series, saved_at: now, file, sent_parts: 0 }, step);
                 }
                 Err(error) => self.note_failure(pool, &error, step.now),
             }
@@ -81,8 +78,8 @@ impl Duty for StateBackups {
                 step.look_again();
             }
             Event::Sent(Ok(())) => {
-                if let Some(upload) = &mut self.upload {
-                    upload.send_next(step);
+                if let Some(upload) = self.upload.take() {
+                    self.advance(upload, step);
                 }
             }
             Event::Sent(Err(error)) => {
@@ -100,6 +97,13 @@ impl Duty for StateBackups {
 }
 
 impl StateBackups {
+    fn advance(&mut self, mut upload: Upload, step: &mut Step<'_, Event>) {
+        match upload.send_next(step) {
+            Ok(()) => self.upload = Some(upload),
+            Err(error) => self.note_failure(&upload.pool, &error, step.now),
+        }
+    }
+
     fn note_failure(&mut self, pool: &Pool, error: &dyn std::fmt::Display, now: Millis) {
         tracing::warn!(pool = %pool.meta.name, "cannot save the state of the cluster: {error}");
         let (failures, retry_at) = self.failures.entry(pool.meta.uid).or_default();
@@ -108,16 +112,17 @@ impl StateBackups {
 }
 
 impl Upload {
-    fn send_next(&mut self, step: &mut Step<'_, Event>) {
-        let mut parts = self.file.chunks(PART_BYTES).skip(self.sent_parts as usize);
-        let Some(data) = parts.next() else {
+    fn send_next(&mut self, step: &mut Step<'_, Event>) -> std::io::Result<()> {
+        if self.file.has_ended() {
             let note = BackupCommand::NoteStateSaved {
                 pool: self.pool.meta.uid,
                 schedule: self.schedule.clone(),
                 at: self.saved_at,
             };
-            return step.propose(vec![note.into()], |_| Event::Noted);
-        };
+            step.propose(vec![note.into()], |_| Event::Noted);
+            return Ok(());
+        }
+        let data = self.file.next_part(PART_BYTES)?;
         let schedule = &self.pool.backups.schedules[&self.schedule];
         let keeps_all = Retention::default();
         // An older host would ignore the years.
@@ -128,14 +133,15 @@ impl Upload {
             series: self.series.clone(),
             saved_at: self.saved_at,
             index: self.sent_parts,
-            data: UserData(data.to_vec()),
-            retention: parts.next().is_none().then_some(retention),
+            data: UserData(data),
+            retention: self.file.has_ended().then_some(retention),
             time_zone: schedule.time_zone.clone(),
         };
         self.sent_parts += 1;
         step.call_backup_pool(self.host, &self.pool.meta.name, BackupAction::SaveState(part), |answer| {
             Event::Sent(answer.map(drop))
         });
+        Ok(())
     }
 }
 
