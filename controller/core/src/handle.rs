@@ -12,6 +12,7 @@ mod guest_cluster;
 mod host;
 mod migration;
 mod network;
+mod pool_deletion;
 mod project;
 mod rebalance;
 mod restore_plan;

@@ -501,6 +501,37 @@ fn pool_is_detached_although_a_removal_waits() {
     assert!(world.cluster.running_jobs().next().is_none());
 }
 
+#[tokio::test]
+async fn large_pool_is_forgotten_in_steps_or_not_at_all() {
+    let (mut world, _) = world_with_backup();
+    let (pool, sample) = (
+        world.cluster.pool(&name("vault")).unwrap().meta.uid,
+        world.cluster.snapshots_by_name(None, None).next().unwrap().unpack(),
+    );
+    let imports = (1..=1200).map(|number| {
+        let (mut backup, uid) = (Box::new(sample.clone()), berth_model::Uid::from_bits(number));
+        (backup.meta.name, backup.meta.uid) = (name(&format!("copy-{number}")), uid);
+        backup.disks.truncate(1);
+        backup.disks[0].file.id = uid;
+        BackupCommand::Import { pool, backup, replaces: Vec::new() }.into()
+    });
+    let batch = crate::reconcile::build_leader_batch(imports.collect(), world.cluster.last_entry_time);
+    berth_state::apply::apply(&mut world.cluster, &batch);
+    let member = crate::in_memory::TestController::new(&world.cluster, |_, changes| assert!(changes.len() <= 1000));
+    let (control, actor) =
+        (&member.control, berth_model::Actor { role: berth_model::ActorRole::Operator, name: "ada".into() });
+    let caller = crate::Caller { actor, request: None };
+    let target =
+        |expected_revision| crate::admit::Target { name: "vault".into(), expected_revision, ..Default::default() };
+
+    control.delete_pool(&caller, &target(None), false).await.unwrap_err();
+    control.delete_pool(&caller, &target(Some(1)), true).await.unwrap_err();
+    assert_eq!(control.applied_state().storage.snapshots.len(), 1201);
+    let view = control.delete_pool(&caller, &target(None), true).await.unwrap().view;
+    assert!(view.pool(&name("vault")).is_none() && view.storage.snapshots.is_empty());
+    assert!(view.running_jobs().next().is_none(), "no file is removed");
+}
+
 #[test]
 fn schedule_of_snapshots_keeps_its_layers_few() {
     let (mut world, vm) = World::with_vm_on_current_hosts();

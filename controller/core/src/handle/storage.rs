@@ -1,9 +1,8 @@
 //! Changes to pools, storage classes, snapshots and jobs, and the requests that start jobs.
 
 use berth_model::access::Right;
-use berth_model::storage::Pool;
 use berth_model::{Meta, Name, Uid};
-use berth_state::storage::{BackupCommand, StorageCommand};
+use berth_state::storage::StorageCommand;
 use berth_state::{Body, Cluster, Precondition};
 
 use super::RequiredRight::{AnyRole, ClusterWide, InProject};
@@ -19,7 +18,7 @@ fn checked_name<'a>(kind: &str, target: &Target, find: impl Fn(&Name) -> Option<
     Ok(name)
 }
 
-fn pool_name(view: &Cluster, target: &Target) -> Result<Name, Error> {
+pub(super) fn pool_name(view: &Cluster, target: &Target) -> Result<Name, Error> {
     checked_name("pool", target, |name| view.pool(name).map(|pool| &pool.meta))
 }
 
@@ -78,17 +77,6 @@ impl Control {
             }
             steps.extend(admit::set_schedules(view, &target.name, schedules)?);
             all_or_none(view, &caller.actor, steps)
-        })
-        .await
-    }
-
-    pub async fn delete_pool(&self, caller: &Caller, target: &Target, keeps_backups: bool) -> Result<Answer, Error> {
-        self.propose_change(caller, ClusterWide(Right::ClusterUpdate), |view| {
-            let (name, expect) = (pool_name(view, target)?, target.precondition());
-            if keeps_backups || view.pool(&name).is_some_and(Pool::is_read_only) {
-                return Ok(BackupCommand::DetachPool { pool: name, expect }.into());
-            }
-            Ok(StorageCommand::DeletePool { name, expect }.into())
         })
         .await
     }

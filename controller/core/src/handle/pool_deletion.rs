@@ -1,0 +1,83 @@
+//! Deletes a pool. One command that forgot millions of backups would stall every controller and fill its memory, so they go in steps.
+
+use berth_model::access::Right;
+use berth_model::storage::Pool;
+use berth_state::storage::{BackupCommand, StorageCommand};
+use berth_state::table::Table;
+use berth_state::{Batch, Body, Cluster, Command};
+
+use super::RequiredRight::ClusterWide;
+use super::storage::pool_name;
+use super::{Answer, Caller, Consistency, Control};
+use crate::admit::Target;
+use crate::error::{Error, ErrorKind};
+use crate::reconcile::build_leader_batch;
+
+/// So many keep the log busy for some tens of milliseconds.
+const BACKUPS_PER_STEP: u16 = 1000;
+
+impl Control {
+    pub async fn delete_pool(&self, caller: &Caller, target: &Target, keeps_backups: bool) -> Result<Answer, Error> {
+        let (control, caller, target) = (self.clone(), caller.clone(), target.clone());
+        // It goes on when the client stops waiting.
+        let deletion = tokio::spawn(async move {
+            control.forget_most_backups(&caller, &target, keeps_backups).await?;
+            control
+                .propose_change(&caller, ClusterWide(Right::ClusterUpdate), |view| admit(view, &target, keeps_backups))
+                .await
+        });
+        deletion.await.map_err(|failure| {
+            Error::new(ErrorKind::Internal, "BE-9001", format!("cannot delete the pool: {failure}"))
+        })?
+    }
+
+    /// If this is interrupted, the next scan of the pool finds them again.
+    async fn forget_most_backups(&self, caller: &Caller, target: &Target, keeps_backups: bool) -> Result<(), Error> {
+        let mut last = None;
+        loop {
+            let view = self.view(Consistency::Linearizable).await?;
+            ClusterWide(Right::ClusterUpdate).check(&view, &caller.actor)?;
+            if self.previous_answer(&view, &self.with_keyed_hash(caller))?.is_some() {
+                return Ok(());
+            }
+            let pool = pool_name(&view, target)?;
+            if !is_detached(view.pool(&pool), keeps_backups)
+                || view.count_backups_in(&pool).0 <= BACKUPS_PER_STEP.into()
+            {
+                return Ok(());
+            }
+            self.try_without_backups(&view, caller, admit(&view, target, keeps_backups)?)?;
+            let after = last.take();
+            let of_pool =
+                view.snapshots_by_name(None, after.as_ref()).filter(|backup| backup.backup_pool() == Some(&pool));
+            let backups: Vec<_> = of_pool.take(BACKUPS_PER_STEP.into()).collect();
+            let Some(end) = backups.last() else { return Ok(()) };
+            last = Some(end.key());
+            let commands = backups.into_iter().map(|backup| BackupCommand::Forget { backup: backup.to_ref() }.into());
+            let batch = build_leader_batch(commands.collect(), self.now());
+            // The last command explains why a backup is left.
+            self.consensus.propose(&batch).await?;
+        }
+    }
+
+    /// A pool that cannot be deleted keeps its list.
+    fn try_without_backups(&self, view: &Cluster, caller: &Caller, body: Body) -> Result<(), Error> {
+        let mut trial = view.clone();
+        trial.storage.snapshots = Table::default();
+        let commands = vec![Command { request: None, actor: caller.actor.clone(), body }];
+        let (answers, _) = berth_state::apply::apply(&mut trial, &Batch { proposed_at: self.now(), commands });
+        Ok(answers.into_iter().try_for_each(|answer| answer.result.map(drop))?)
+    }
+}
+
+fn is_detached(pool: Option<&Pool>, keeps_backups: bool) -> bool {
+    keeps_backups || pool.is_some_and(Pool::is_read_only)
+}
+
+fn admit(view: &Cluster, target: &Target, keeps_backups: bool) -> Result<Body, Error> {
+    let (name, expect) = (pool_name(view, target)?, target.precondition());
+    if is_detached(view.pool(&name), keeps_backups) {
+        return Ok(BackupCommand::DetachPool { pool: name, expect }.into());
+    }
+    Ok(StorageCommand::DeletePool { name, expect }.into())
+}
