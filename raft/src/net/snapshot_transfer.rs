@@ -33,6 +33,9 @@ const CHUNK_BYTES: usize = 512 * 1024;
 /// Number of chunks that are read ahead, and of responses that may be queued.
 const MAX_QUEUED_CHUNKS: usize = 2;
 
+/// Loading a large state takes minutes. Without a sign of life meanwhile, the sender would begin again.
+const LOADING_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
 /// A snapshot transfer to another member.
 pub(super) struct SnapshotSender {
     pub(super) peers: Arc<Peers>,
@@ -181,9 +184,39 @@ async fn receive_and_install(
             run_blocking_io(move || incoming.push(offset, &data, crc32).map(|()| incoming)).await.map_err(storing)?;
     }
     let snapshot = run_blocking_io(move || incoming.finish()).await.map_err(storing)?;
-    let response = local.raft.install_full_snapshot(vote, snapshot.clone()).await;
+    let response = with_signs_of_life(local.raft.install_full_snapshot(vote, snapshot.clone()), length, answers).await;
     let response = response.map_err(|fatal| Status::unavailable(format!("the called member has stopped: {fatal}")))?;
     // If the snapshot was not needed any more, the received file still exists.
     snapshot.snapshot.discard_incoming();
     Ok(response.vote)
+}
+
+async fn with_signs_of_life<T>(
+    work: impl Future<Output = T>,
+    received: u64,
+    answers: &mpsc::Sender<Result<proto::SnapshotProgress, Status>>,
+) -> T {
+    let mut work = std::pin::pin!(work);
+    loop {
+        match timeout(LOADING_REPORT_INTERVAL, &mut work).await {
+            Ok(result) => return result,
+            // The work goes on without a sender too.
+            Err(_) => drop(answers.try_send(Ok(proto::SnapshotProgress { received, installed: None }))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_loading_does_not_look_stalled() {
+        let (answers, mut heard) = mpsc::channel(MAX_QUEUED_CHUNKS);
+        let limit = crate::Timing::default().snapshot_stall_timeout / 2;
+        tokio::spawn(async move { with_signs_of_life(tokio::time::sleep(limit * 10), 7, &answers).await });
+        while let Some(answer) = timeout(limit, heard.recv()).await.unwrap() {
+            assert_eq!(answer.unwrap().received, 7);
+        }
+    }
 }
