@@ -5,6 +5,8 @@
 //! every member drops the same answer at the same entry. An unknown ID that is not newer than the newest dropped one
 //! may be a repetition, and is rejected.
 
+use std::sync::Arc;
+
 use berth_model::{Actor, Millis, RequestId, Timestamp};
 use imbl::OrdMap;
 
@@ -37,7 +39,7 @@ pub enum Lookup {
 /// Answers to recent requests.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct IdempotencyCache {
-    pub(crate) by_id: OrdMap<RequestId, AnsweredRequest>,
+    pub(crate) by_id: OrdMap<RequestId, Arc<AnsweredRequest>>,
     pub(crate) by_sequence: OrdMap<u64, RequestId>,
     pub(crate) next_sequence: u64,
     pub(crate) horizon: Timestamp,
@@ -108,7 +110,7 @@ impl IdempotencyCache {
 
     /// All answers in the order of arrival.
     pub fn iter(&self) -> impl Iterator<Item = (RequestId, &AnsweredRequest)> {
-        self.by_sequence.values().filter_map(|id| self.by_id.get(id).map(|answered| (*id, answered)))
+        self.by_sequence.values().filter_map(|id| self.by_id.get(id).map(|answered| (*id, &**answered)))
     }
 
     /// Decides what to do with a request. `proposed` is the clock of its proposer. `at` is the entry time, which is
@@ -152,7 +154,7 @@ impl IdempotencyCache {
     pub(crate) fn restore_entry(&mut self, id: RequestId, answered: AnsweredRequest) {
         self.digests.add(id, &answered);
         self.by_sequence.insert(answered.sequence, id);
-        self.by_id.insert(id, answered);
+        self.by_id.insert(id, Arc::new(answered));
     }
 
     /// Requests with IDs up to this time are rejected, because their answers may have been dropped.

@@ -9,7 +9,7 @@ use crate::types::{LogEntry, LogId, LogPayload, Vote};
 
 /// Size of the payloads kept in memory: several thousand ordinary entries, so that the leader does not need to read its
 /// disk for members that keep up.
-const MAX_TAIL_BYTES: usize = 32 * 1024 * 1024;
+const MAX_TAIL_BYTES: usize = 4 * 1024 * 1024;
 
 /// Approximate memory of an entry without its payload, in bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 128;

@@ -16,6 +16,9 @@ use berth_state::Cluster;
 use prost::Message;
 use prost::bytes::Bytes;
 
+/// About 5 MB. A list of more VMs gains little from the cache.
+const MAX_VMS: usize = 10_000;
+
 /// The encoded VMs. All clones share them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct EncodeCache(Arc<Mutex<CachedVms>>);
@@ -48,6 +51,9 @@ impl EncodeCache {
         }
         if !new.is_empty() {
             let mut cache = self.lock();
+            if cache.len() > MAX_VMS {
+                cache.clear();
+            }
             cache.extend(new.into_iter().map(|(vm, bytes)| (vm.uid(), (Arc::downgrade(vm), bytes))));
             // Deleted VMs are removed once they may outnumber the existing ones.
             if cache.len() > 2 * view.vms.len() {
