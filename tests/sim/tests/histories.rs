@@ -231,11 +231,8 @@ fn write_lost_by_a_migration_is_found() {
 
 /// Checks that this invariant finds the bug in a history of failover.
 fn assert_failover_bug_found(bug: InjectedBug, invariant: &str) {
-    // One history in some thousands finds this one.
-    let first_seed = if bug == InjectedBug::ReadBeforeRevocation { 6500 } else { 1 };
     let variant = Variant { scope: Scope::Failover, injected_bug: Some(bug) };
-    let mut failures =
-        (first_seed..first_seed + 2000).filter_map(|seed| fleet::run_history(seed, variant, false).failure);
+    let mut failures = (1..=2000).filter_map(|seed| fleet::run_history(seed, variant, false).failure);
     assert!(failures.any(|failure| failure.starts_with(invariant)), "{bug:?} was not found by {invariant:?}");
 }
 

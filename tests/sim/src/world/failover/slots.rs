@@ -99,7 +99,10 @@ impl World {
     }
 
     fn schedule_access(&mut self, access: Box<SlotAccess>) {
-        let is_slow = self.has_pool_fault(access.host, FaultKind::SlowPool);
+        // The wrong order matters only with a delay between the two, which few histories would have by chance.
+        let is_revoking_late = self.settings.injected_bug == Some(InjectedBug::ReadBeforeRevocation)
+            && matches!(access.steps.front(), Some((AccessStep::WriteRevocation, _)));
+        let is_slow = is_revoking_late || self.has_pool_fault(access.host, FaultKind::SlowPool);
         let longest = if is_slow { self.side_rng.pick_weighted(&[(300, 50), (3000, 35), (15_000, 15)]) } else { 6 };
         let at = self.now + self.side_rng.within(1..longest);
         self.schedule_failover(at, FailoverEvent::AccessContinues(access));
