@@ -95,6 +95,9 @@ pub(crate) struct Args {
     /// Version of the release
     #[arg(default_value = NEWEST.version, value_parser = RELEASES.map(|release| release.version))]
     version: String,
+    /// Build only its controller and host daemon, with the release profile and simulated hosts, for `./x bench scale -- --beside`
+    #[arg(long)]
+    optimised: bool,
 }
 
 impl Release {
@@ -124,7 +127,8 @@ impl Release {
         self.extract(&source)?;
         differences.apply(&source)?;
         let target = part.unfinished()?;
-        share_dependencies(&source, target.path())?;
+        use_current_settings(&source)?;
+        dependencies::copy("debug", target.path())?;
         let tests = compile(&source, target.path(), parts)?;
 
         let new = part.unfinished()?;
@@ -136,6 +140,28 @@ impl Release {
         }
         fs::write(new.path().join(CHANGES), differences.changes())?;
         fs::rename(new.keep(), &kept).with_context(|| format!("cannot rename to {}", kept.display()))?;
+        Ok(kept)
+    }
+
+    fn build_optimised(&self) -> Result<PathBuf> {
+        let part = Locked::open(&self.part_name())?;
+        let kept = part.path.join("optimised");
+        if !kept.exists() {
+            self.check_is_in_checkout()?;
+            let (work, new) = (part.unfinished()?, part.unfinished()?);
+            let (source, target) = (work.path().join("source"), work.path().join("target"));
+            self.extract(&source)?;
+            use_current_settings(&source)?;
+            let [_, daemons @ ..] = PROGRAMS;
+            let mut cargo = checkout::cargo();
+            cargo.env("CARGO_TARGET_DIR", &target).current_dir(source);
+            cargo.args(["build", "--locked", "--release", "--features", checkout::FEATURES]);
+            checkout::run(cargo.args(daemons.iter().flat_map(|daemon| ["--package", daemon])))?;
+            for daemon in daemons {
+                fs::copy(target.join("release").join(daemon), new.path().join(daemon))?;
+            }
+            fs::rename(new.keep(), &kept).with_context(|| format!("cannot rename to {}", kept.display()))?;
+        }
         Ok(kept)
     }
 
@@ -167,7 +193,7 @@ impl Release {
 }
 
 /// Replaces the release's compiler, its settings and the build profiles by the current ones, so that common dependencies need not be built again.
-fn share_dependencies(source: &Path, target: &Path) -> Result<()> {
+fn use_current_settings(source: &Path) -> Result<()> {
     let profiles = |text: &str| text.find("[profile.").unwrap_or(text.len());
     let manifest = source.join("Cargo.toml");
     let released = fs::read_to_string(&manifest)?;
@@ -177,7 +203,7 @@ fn share_dependencies(source: &Path, target: &Path) -> Result<()> {
     for file in ["rust-toolchain.toml", ".cargo/config.toml"] {
         fs::copy(checkout::root().join(file), source.join(file)).with_context(|| format!("cannot copy {file}"))?;
     }
-    dependencies::copy("debug", target)
+    Ok(())
 }
 
 /// Returns the path of the test binary, if it was built. With the whole workspace, simulated hosts and any test, dependencies get
@@ -207,6 +233,7 @@ fn tests_of(line: &str) -> Option<String> {
 
 pub(crate) fn print(args: &Args) -> Result<()> {
     let release = RELEASES.iter().find(|release| release.version == args.version).expect("clap accepts only these");
-    println!("{}", release.build(Parts::Programs)?.display());
+    let dir = if args.optimised { release.build_optimised() } else { release.build(Parts::Programs) };
+    println!("{}", dir?.display());
     Ok(())
 }

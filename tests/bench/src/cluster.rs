@@ -11,6 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use berth_pki::{Authority, Credentials, Identity, IssuedCertificate, Role, San, SealingKey, Validity};
 use berth_proto::v1;
 use berth_proto::v1::cluster_service_client::ClusterServiceClient;
+use berth_proto::v1::image_service_client::ImageServiceClient;
 use serde::Serialize;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
@@ -47,7 +48,9 @@ struct Controller {
     metrics_listen: String,
     sealing_key: PathBuf,
     tls: Tls,
-    bootstrap: Bootstrap,
+    id: Option<u64>,
+    cluster: Option<&'static str>,
+    bootstrap: Option<Bootstrap>,
 }
 
 #[derive(Serialize)]
@@ -106,7 +109,8 @@ impl Keys {
         let validity = Validity::for_days(SystemTime::now(), 2);
         let authority = Authority::generate(CLUSTER, validity)?;
         let local = [San::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST)), San::Dns("localhost".to_owned())];
-        let members = (0..MEMBERS).map(|number| (Role::Controller, member_name(number), &local[..]));
+        // One more for a member that replaces another.
+        let members = (0..=MEMBERS).map(|number| (Role::Controller, member_name(number), &local[..]));
         let others = [(Role::Operator, "client"), (Role::Scraper, "scraper")]
             .map(|(role, name)| (role, name.to_owned(), &[][..]));
         for (role, name, sans) in members.chain(others) {
@@ -149,9 +153,17 @@ pub(crate) struct Member {
     metrics: SocketAddr,
     data: PathBuf,
     child: Option<Child>,
+    /// Its ID, if it is none of the first members.
+    joined_as: Option<u64>,
 }
 
 impl Member {
+    fn new(number: usize, ports: &[SocketAddr], dir: &Path) -> Self {
+        let name = member_name(number);
+        let data = dir.join(&name);
+        Self { name, api: ports[0], peer: ports[1], metrics: ports[2], data, child: None, joined_as: None }
+    }
+
     pub(crate) fn pid(&self) -> Result<u32> {
         self.child.as_ref().and_then(Child::id).with_context(|| format!("{} is not running", self.name))
     }
@@ -174,6 +186,8 @@ pub(crate) struct View {
 pub(crate) struct Cluster<'a> {
     pub(crate) system: System,
     pub(crate) members: Vec<Member>,
+    /// The directory of `berth-controller` and `berth-hostd`.
+    pub(crate) programs: PathBuf,
     folder: PathBuf,
     keys: &'a Keys,
 }
@@ -181,14 +195,14 @@ pub(crate) struct Cluster<'a> {
 impl<'a> Cluster<'a> {
     /// Starts a cluster without data in a new directory, and waits until it has a leader.
     pub(crate) async fn start(system: System, dir: &Path, keys: &'a Keys) -> Result<Self> {
+        Self::start_with(own_programs()?, system, dir, keys).await
+    }
+
+    pub(crate) async fn start_with(programs: PathBuf, system: System, dir: &Path, keys: &'a Keys) -> Result<Self> {
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let ports = free_ports(3 * MEMBERS)?;
-        let members = ports.chunks_exact(3).zip(0..).map(|(ports, number)| {
-            let name = member_name(number);
-            let data = dir.join(&name);
-            Member { name, api: ports[0], peer: ports[1], metrics: ports[2], data, child: None }
-        });
-        let mut cluster = Self { system, members: members.collect(), folder: dir.to_owned(), keys };
+        let members = ports.chunks_exact(3).zip(0..).map(|(ports, number)| Member::new(number, ports, dir));
+        let mut cluster = Self { system, members: members.collect(), programs, folder: dir.to_owned(), keys };
         for member in 0..MEMBERS {
             cluster.spawn(member)?;
         }
@@ -247,7 +261,7 @@ impl<'a> Cluster<'a> {
 
     /// A controller as its package runs it, except for the ports.
     fn controller(&self, number: usize) -> Result<Command> {
-        let Member { name, api, peer, metrics, data, .. } = &self.members[number];
+        let Member { name, api, peer, metrics, data, joined_as, .. } = &self.members[number];
         let tls = self.keys.folder.join(name);
         let members = self.members.iter().zip(1..).map(|(member, id)| BootstrapMember {
             id,
@@ -263,15 +277,33 @@ impl<'a> Cluster<'a> {
             metrics_listen: metrics.to_string(),
             sealing_key: self.keys.folder.join(SEALING_KEY),
             tls: Tls { ca: tls.join("ca.pem"), cert: tls.join("cert.pem"), key: tls.join("key.pem") },
-            bootstrap: Bootstrap { cluster: CLUSTER.to_owned(), members: members.collect() },
+            id: *joined_as,
+            cluster: joined_as.map(|_| CLUSTER),
+            bootstrap: joined_as
+                .is_none()
+                .then(|| Bootstrap { cluster: CLUSTER.to_owned(), members: members.collect() }),
         };
         let file = self.folder.join(format!("{name}.toml"));
         fs::write(&file, toml::to_string(&config)?).with_context(|| format!("cannot write {}", file.display()))?;
-        let program = std::env::current_exe()?.with_file_name("berth-controller");
+        let program = self.programs.join("berth-controller");
         // The default limit of open files of systemd services; that of shells is often higher.
         let mut command = Command::new("prlimit");
         command.arg("--nofile=1024:").arg(program).arg("--config").arg(file);
         Ok(command)
+    }
+
+    /// Starts a new controller without data in place of one that was killed.
+    pub(crate) async fn replace(&mut self, number: usize, leader: usize) -> Result<()> {
+        let mut new = Member::new(MEMBERS, &free_ports(3)?, &self.folder);
+        let (api_address, raft_address) = (new.api.to_string(), new.peer.to_string());
+        let with = v1::AddMemberRequest { name: new.name.clone(), api_address, raft_address, domain: String::new() };
+        let mut client =
+            ClusterServiceClient::new(wire::channel(&self.members[leader].api.to_string(), &self.keys.client));
+        let answer =
+            client.replace_member(v1::ReplaceMemberRequest { dead: number as u64 + 1, with: Some(with) }).await?;
+        new.joined_as = Some(answer.into_inner().member.context("the answer has no member")?.id);
+        self.members[number] = new;
+        self.spawn(number)
     }
 
     /// Kills a member with SIGKILL, and returns the time.
@@ -288,12 +320,17 @@ impl<'a> Cluster<'a> {
     pub(crate) async fn view(&self, number: usize) -> Option<View> {
         let api = self.members[number].api.to_string();
         if self.system == System::Controller {
-            let mut client = ClusterServiceClient::new(wire::channel(&api, &self.keys.client));
+            let channel = wire::channel(&api, &self.keys.client);
+            let (mut client, mut images) =
+                (ClusterServiceClient::new(channel.clone()), ImageServiceClient::new(channel));
             let request = v1::GetStatusRequest { consistency: v1::Consistency::Stale.into() };
             let status = timeout(STATUS_WITHIN, client.get_status(request)).await.ok()?.ok()?.into_inner();
             let id = |name: &str| status.members.iter().find(|member| member.name == name).map(|member| member.id);
             let term = status.members.iter().map(|member| member.term).max()?;
-            let revision = i64::try_from(status.revision).ok()?;
+            // The status has the revision of the leader.
+            let request = v1::ListImagesRequest { consistency: v1::Consistency::Stale.into(), ..Default::default() };
+            let own = timeout(STATUS_WITHIN, images.list_images(request)).await.ok()?.ok()?.into_inner();
+            let revision = i64::try_from(own.revision).ok()?;
             return Some(View { id: id(&status.answered_by)?, leader: id(&status.leader)?, term, revision });
         }
         let mut client = MaintenanceClient::new(wire::channel(&api, &self.keys.client));
@@ -335,7 +372,8 @@ impl<'a> Cluster<'a> {
                 self.system.name(),
                 self.folder.display()
             );
-            sleep(Duration::from_millis(50)).await;
+            // Often enough for a precise time, and seldom enough to leave the CPUs to a member that catches up.
+            sleep(limit / 600).await;
         }
     }
 
@@ -375,6 +413,11 @@ impl<'a> Cluster<'a> {
         }
         fs::remove_dir_all(&self.folder).with_context(|| format!("cannot remove {}", self.folder.display()))
     }
+}
+
+/// The directory of this program, and of those that were built with it.
+pub(crate) fn own_programs() -> Result<PathBuf> {
+    Ok(std::env::current_exe()?.parent().context("the path of this program has no directory")?.to_owned())
 }
 
 /// Finds unused ports on this machine.

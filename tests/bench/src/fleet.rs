@@ -83,8 +83,9 @@ impl Fleet {
         // higher priority. Without root, `nice` prints a warning and starts it with normal priority.
         let child = Command::new("nice")
             .args(["-n", "-15"])
-            .arg(std::env::current_exe()?.with_file_name("berth-hostd"))
-            .args(["--first", &numbers.start().to_string()])
+            .arg(cluster.programs.join("berth-hostd"))
+            // Release 0.2 lacks this option.
+            .args((*numbers.start() > 1).then(|| format!("--first={}", numbers.start())))
             .args(["--backend", "sim", "--fleet", &numbers.count().to_string(), "--boot-ms", &BOOT_MS.to_string()])
             .args(["--image", &format!("{}:{}", vms::SHA256, vms::IMAGE_BYTES), "--log", "warn"])
             .arg("--config")

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::real::Image;
 use crate::report::{Better, Report, Series};
-use crate::{reaper, scale};
+use crate::{reaper, scale, usage};
 use pinger::{Endpoint, Pinger};
 use plain::PlainGuest;
 
@@ -56,6 +56,8 @@ const REST: Duration = Duration::from_secs(2);
 struct Sample {
     seconds: f64,
     gap_ms: f64,
+    /// Of the whole machine: both hosts, their kernels and the controllers.
+    cpu_seconds: f64,
 }
 
 pub(crate) fn run(args: &Args) -> Result<()> {
@@ -64,7 +66,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     }
     let mut report = Report::of("migration", args.json);
     let dir = std::path::absolute(scale::fresh(&args.dir)?)?;
-    let programs = std::env::current_exe()?.parent().context("the path of this program has no directory")?.to_owned();
+    let programs = crate::cluster::own_programs()?;
     let mut options = Options::new(dir.join("lab"), Binaries::in_dir(&programs));
     (options.hosts, options.host_slice.memory_mib, options.host_slice.hugepages_2m) = (3, 2 * MEMORY_MIB, 0);
     let lab = Lab::up(&options)?;
@@ -85,21 +87,27 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let gaps = [&ours, &theirs].map(|samples| series(samples, |sample| sample.gap_ms));
     report.progress(format_args!("seconds: Berth {}, virsh {}", seconds[0], seconds[1]));
     report.progress(format_args!("ms without an answer: Berth {}, virsh {}", gaps[0], gaps[1]));
+    let cpu = [&ours, &theirs].map(|samples| series(samples, |sample| sample.cpu_seconds));
+    report.progress(format_args!("seconds of CPU time: Berth {}, virsh {}", cpu[0], cpu[1]));
+    report.metric("cpu_time_ratio_vs_virsh", cpu[0].median() / cpu[1].median(), "ratio", Better::Lower);
     report.metric("total_time_ratio_vs_virsh", seconds[0].median() / seconds[1].median(), "ratio", Better::Lower);
     report.metric("ping_gap_beyond_virsh", gaps[0].median() - gaps[1].median(), "ms", Better::Lower);
     report.print()
 }
 
 fn measure(pinger: &Pinger, migrate: impl FnOnce() -> Result<()>) -> Result<Sample> {
-    let (seconds, gap) = pinger.longest_gap_during(|| {
+    let ((seconds, cpu_seconds), gap) = pinger.longest_gap_during(|| {
+        let before_rest = usage::busy()?;
         std::thread::sleep(REST);
-        let started = Instant::now();
+        let (started, after_rest) = (Instant::now(), usage::busy()?);
         migrate()?;
         let seconds = started.elapsed().as_secs_f64();
         std::thread::sleep(REST);
-        Ok(seconds)
+        // The guests and the pings need this much without a migration.
+        let background = (after_rest - before_rest) * started.elapsed().div_duration_f64(REST);
+        Ok((seconds, usage::busy()? - after_rest - background))
     })?;
-    Ok(Sample { seconds, gap_ms: gap.as_secs_f64() * 1000.0 })
+    Ok(Sample { seconds, cpu_seconds, gap_ms: gap.as_secs_f64() * 1000.0 })
 }
 
 /// What the plain guest copies from Berth's.

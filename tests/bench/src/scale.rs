@@ -6,6 +6,7 @@
 //! their process has a higher priority than the measured ones.
 
 mod backups;
+mod beside;
 mod bmcs;
 pub(crate) mod drive;
 mod rack;
@@ -22,7 +23,7 @@ use berth_proto::v1::vm_service_client::VmServiceClient;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::sleep;
 
-use crate::cluster::{Cluster, Keys, System};
+use crate::cluster::{Cluster, Keys, System, own_programs};
 use crate::fleet::{Fleet, host_name};
 use crate::load;
 use crate::report::{Better, Report, Series};
@@ -44,9 +45,15 @@ pub(crate) struct Args {
     /// Number of VMs [default: 50 per host, with --quick 20]
     #[arg(long)]
     vms: Option<u64>,
-    /// Number of backups of each VM. One member misses them, and catches up afterwards
+    /// Number of backups of each VM. A new member then replaces one, and catches up
     #[arg(long, default_value_t = 0)]
     backups: u64,
+    /// Only create the VMs, in turns with the programs in this directory, such as that of `./x released 0.2 --optimised`
+    #[arg(long, value_name = "DIR", conflicts_with = "backups")]
+    beside: Option<PathBuf>,
+    /// Number of those turns
+    #[arg(long, default_value_t = 3, requires = "beside")]
+    rounds: u32,
     /// Keep the cluster running for this time before the end, in seconds, to inspect it with other tools
     #[arg(long, default_value_t = 0)]
     linger: u64,
@@ -60,7 +67,7 @@ const EMPTY_FOR: Duration = Duration::from_secs(5);
 /// Pause before the idle cluster is measured.
 const REST: Duration = Duration::from_secs(10);
 /// Time limit for a member to read a large state.
-const CATCH_UP: Duration = Duration::from_secs(600);
+const CATCH_UP: Duration = Duration::from_secs(1200);
 /// Number of VMs created per second while the delay until hosts receive them is measured.
 const PACE: u64 = 50;
 /// One in so many hosts is in the rack that is lost: 40 of 1,000, with about 2,000 VMs.
@@ -71,7 +78,7 @@ const UPDATES: usize = 16;
 /// Metrics of the controllers.
 const COMMANDS: &str = "berth_commands_applied_total";
 const LOG_BYTES: &str = "berth_raft_appended_bytes_total";
-const LOST_HOSTS: &str = r#"berth_hosts{liveness="Lost"}"#;
+const SESSIONS: &str = "berth_host_sessions";
 const HEARTBEATS: &str = "berth_host_heartbeats_total";
 
 pub(crate) fn run(args: &Args) -> Result<()> {
@@ -88,21 +95,14 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 async fn measure(args: &Args) -> Result<()> {
     let dir = fresh(&args.folder)?;
     let keys = Keys::make(&dir.join("tls"))?;
-    let hosts = args.hosts.unwrap_or(if args.quick { 50 } else { 1000 });
-    let vms = args.vms.unwrap_or(hosts * if args.quick { 20 } else { 50 });
-    ensure!(hosts > 1, "--hosts must be at least 2, because some are lost");
-    let mut scale = Scale {
-        cluster: Cluster::start(System::Controller, &dir.join("controllers"), &keys).await?,
-        keys: &keys,
-        report: Report::of("scale", args.json),
-        hosts,
-        vms,
-        pages: if args.quick { 10 } else { 200 },
-        rest: if args.quick { 10 } else { 30 },
-    };
+    if let Some(other) = &args.beside {
+        return beside::compare(args, other, &dir, &keys).await;
+    }
+    let mut scale = Scale::start(args, own_programs()?, &dir, &keys).await?;
     scale.empty().await?;
-    let [rack, fleet] = scale.join(&dir).await?;
-    let new_vms_per_s = scale.create([&rack, &fleet]).await?;
+    let rack = Fleet::start(&scale.cluster, &keys, &dir, 1..=scale.rack_size())?;
+    let fleet = scale.join(&dir, scale.rack_size() + 1).await?;
+    let new_vms_per_s = scale.create(&[&rack, &fleet]).await?.vms_per_s;
     if args.backups > 0 {
         scale.back_up(args.backups).await?;
     }
@@ -111,7 +111,6 @@ async fn measure(args: &Args) -> Result<()> {
     scale.told(&fleet).await?;
     sleep(Duration::from_secs(args.linger)).await;
     scale.failover().await?;
-    scale.count_lost_hosts().await?;
     scale.lose_rack(rack, new_vms_per_s).await?;
     fleet.stop().await?;
     scale.cluster.discard().await?;
@@ -167,7 +166,27 @@ struct Sample {
     at: Instant,
 }
 
-impl Scale<'_> {
+/// What the creation of all VMs has shown.
+struct Creation {
+    vms_per_s: f64,
+    leader_peak_bytes: f64,
+}
+
+impl<'a> Scale<'a> {
+    async fn start(args: &Args, programs: PathBuf, dir: &Path, keys: &'a Keys) -> Result<Self> {
+        let hosts = args.hosts.unwrap_or(if args.quick { 50 } else { 1000 });
+        ensure!(hosts > 1, "--hosts must be at least 2, because some are lost");
+        Ok(Self {
+            cluster: Cluster::start_with(programs, System::Controller, &dir.join("controllers"), keys).await?,
+            keys,
+            report: Report::of("scale", args.json),
+            hosts,
+            vms: args.vms.unwrap_or(hosts * if args.quick { 20 } else { 50 }),
+            pages: if args.quick { 10 } else { 200 },
+            rest: if args.quick { 10 } else { 30 },
+        })
+    }
+
     async fn moment(&mut self) -> Result<Sample> {
         let (leader, _) = self.cluster.settled().await?;
         let page = self.cluster.metrics(leader).await?;
@@ -202,13 +221,12 @@ impl Scale<'_> {
         self.hosts.div_ceil(HOSTS_PER_LOST_HOST)
     }
 
-    /// Returns the fleet of the rack that is lost in the end, and that of all other hosts.
-    async fn join(&mut self, dir: &Path) -> Result<[Fleet; 2]> {
+    /// Starts the hosts from the number `first` on, and waits for all.
+    async fn join(&mut self, dir: &Path, first: u64) -> Result<Fleet> {
         let (leader, _) = self.cluster.settled().await?;
         let api = self.cluster.members[leader].api.to_string();
         make_image(&api, self.keys).await?;
-        let rack = Fleet::start(&self.cluster, self.keys, dir, 1..=self.rack_size())?;
-        let mut fleet = Fleet::start(&self.cluster, self.keys, dir, self.rack_size() + 1..=self.hosts)?;
+        let mut fleet = Fleet::start(&self.cluster, self.keys, dir, first..=self.hosts)?;
         let channel = wire::channel(&api, &self.keys.client);
         fleet.ready(channel.clone(), self.hosts).await?;
         self.report.progress(format_args!("{} hosts are connected", self.hosts));
@@ -220,14 +238,13 @@ impl Scale<'_> {
             .buffer_unordered(UPDATES)
             .try_for_each(async |_| Ok(()))
             .await?;
-        Ok([rack, fleet])
+        Ok(fleet)
     }
 
-    /// Returns the VMs per second.
-    async fn create(&mut self, fleets: [&Fleet; 2]) -> Result<f64> {
+    async fn create(&mut self, fleets: &[&Fleet]) -> Result<Creation> {
         let before = self.moment().await?;
         let own = std::process::id();
-        let pids = [fleets[0].pid()?, fleets[1].pid()?];
+        let pids = fleets.iter().map(|fleet| fleet.pid()).collect::<Result<Vec<_>>>()?;
         let cpu_of_hosts = || pids.iter().map(|pid| Ok(usage::of_process(*pid)?.cpu_s)).sum::<Result<f64>>();
         let (hosts_before, own_before) = (cpu_of_hosts()?, usage::of_process(own)?);
         let mut drive = Drive::new(&self.cluster.members[before.leader].api.to_string(), self.keys);
@@ -249,7 +266,7 @@ impl Scale<'_> {
             "CPU time: hosts {:.1} s, load generator {:.1} s; memory of the hosts: {:.0} MiB; load average {}",
             cpu_of_hosts()? - hosts_before,
             usage::of_process(own)?.since(own_before).cpu_s,
-            to_f64(pids.into_iter().map(usage::memory).sum::<Result<u64>>()?) / f64::from(1 << 20),
+            to_f64(pids.iter().copied().map(usage::memory).sum::<Result<u64>>()?) / f64::from(1 << 20),
             load_average()?,
         ));
         self.show_mix(&placed);
@@ -259,8 +276,9 @@ impl Scale<'_> {
         self.metric("commands_per_vm", to_f64(after.commands - before.commands) / vms, "count", Better::Lower);
         self.metric("log_bytes_per_vm", to_f64(after.log_bytes - before.log_bytes) / vms, "bytes", Better::Lower);
         self.metric("leader_rss_bytes", to_f64(usage::memory(leader)?), "bytes", Better::Lower);
-        self.metric("leader_peak_rss_bytes", to_f64(usage::most_memory(leader)?), "bytes", Better::Lower);
-        Ok(vms / elapsed)
+        let leader_peak_bytes = to_f64(usage::most_memory(leader)?);
+        self.metric("leader_peak_rss_bytes", leader_peak_bytes, "bytes", Better::Lower);
+        Ok(Creation { vms_per_s: vms / elapsed, leader_peak_bytes })
     }
 
     async fn back_up(&mut self, days: u64) -> Result<()> {
@@ -271,7 +289,8 @@ impl Scale<'_> {
         let (pid, member) = (leader.pid()?, wire::credentials(&self.keys.member_folder(absent))?);
         let (memory, mut drive) = (usage::memory(pid)?, Drive::new(&leader.api.to_string(), self.keys));
         backups::add(wire::channel(&leader.peer.to_string(), &member), &mut drive, days).await?;
-        self.cluster.spawn(absent)?;
+        self.report.progress(format_args!("{} backups were imported", days * self.vms));
+        self.cluster.replace(absent, before.leader).await?;
         let started = Instant::now();
         self.cluster.settled_within(CATCH_UP).await?;
         self.metric("member_catches_up_s", started.elapsed().as_secs_f64(), "s", Better::Lower);
@@ -355,7 +374,7 @@ impl Scale<'_> {
     }
 
     async fn failover(&mut self) -> Result<()> {
-        let (leader, _) = self.cluster.settled().await?;
+        let (leader, term) = self.cluster.settled().await?;
         let survivors: Vec<_> = (0..self.cluster.members.len())
             .filter(|&member| member != leader)
             .map(|member| {
@@ -368,22 +387,39 @@ impl Scale<'_> {
             let request = v1::GetVmRequest { consistency, name: vms::name(0), ..v1::GetVmRequest::default() };
             survivor.clone().get_vm(request).await?;
         }
+        let peak = usage::most_memory(self.cluster.members[leader].pid()?)?;
+        self.metric("leader_peak_rss_of_term_bytes", to_f64(peak), "bytes", Better::Lower);
         let killed = self.cluster.kill(leader).await?;
         let (accepted, gap) = drive::next_placement(&survivors, killed, self.vms + PACE * self.rest).await?;
         self.report.progress(format_args!("first VM accepted {accepted:.2} s after the leader was killed"));
         self.metric("leader_kill_to_next_placement_s", gap, "s", Better::Lower);
+        self.watch_hosts(leader, killed).await?;
         self.cluster.spawn(leader)?;
-        self.cluster.settled_within(CATCH_UP).await?;
+        let started = Instant::now();
+        let (next, next_term) = self.cluster.settled_within(CATCH_UP).await?;
+        self.metric("member_restarts_s", started.elapsed().as_secs_f64(), "s", Better::Lower);
+        self.metric("elections_after_leader_kill", to_f64(next_term - term), "count", Better::Lower);
+        let peak = usage::most_memory(self.cluster.members[next].pid()?)?;
+        self.metric("next_leader_peak_rss_bytes", to_f64(peak), "bytes", Better::Lower);
         Ok(())
     }
 
-    /// Looks once a second, while the hosts find the new leader.
-    async fn count_lost_hosts(&mut self) -> Result<()> {
-        let ((leader, _), mut lost) = (self.cluster.settled().await?, 0);
-        for _ in 0..2 * self.rest {
-            lost = lost.max(self.cluster.metrics(leader).await?.value(LOST_HOSTS)?);
+    /// Looks once a second, until all hosts have found the new leader and are alive.
+    async fn watch_hosts(&mut self, dead: usize, killed: Instant) -> Result<()> {
+        let (mut lost, mut suspect, mut are_back) = (0, 0, false);
+        while !are_back {
+            ensure!(killed.elapsed() < CATCH_UP, "not all hosts have found the new leader");
             sleep(Duration::from_secs(1)).await;
+            for member in (0..self.cluster.members.len()).filter(|member| *member != dead) {
+                // The other member has the same counts, if this one is too busy.
+                let Ok(page) = self.cluster.metrics(member).await else { continue };
+                let count = |liveness| page.value(&format!("berth_hosts{{liveness=\"{liveness}\"}}"));
+                (lost, suspect) = (lost.max(count("Lost")?), suspect.max(count("Suspect")?));
+                are_back |= page.value(SESSIONS)? == self.hosts && count("Alive")? == self.hosts;
+            }
         }
+        self.metric("leader_kill_to_all_hosts_s", killed.elapsed().as_secs_f64(), "s", Better::Lower);
+        self.metric("hosts_suspect_after_leader_kill", to_f64(suspect), "count", Better::Lower);
         self.metric("hosts_lost_after_leader_kill", to_f64(lost), "count", Better::Lower);
         Ok(())
     }

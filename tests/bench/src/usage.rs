@@ -70,6 +70,15 @@ pub(crate) fn stolen() -> Result<f64> {
     stolen_seconds(&stat).context("cannot parse /proc/stat")
 }
 
+/// CPU time of all programs and the kernel since this machine started, in seconds.
+pub(crate) fn busy() -> Result<f64> {
+    let stat = fs::read_to_string("/proc/stat").context("cannot read /proc/stat")?;
+    let ticks: Vec<f64> = stat.split_whitespace().skip(1).map_while(|number| number.parse().ok()).collect();
+    let [user, nice, system, _idle, _waiting, interrupts, soft_interrupts] =
+        ticks.first_chunk().context("cannot parse /proc/stat")?;
+    Ok((user + nice + system + interrupts + soft_interrupts) / TICKS)
+}
+
 /// Reads the steal time of all CPUs: the eighth number of the line `cpu`.
 fn stolen_seconds(stat: &str) -> Option<f64> {
     let ticks: u32 = stat.strip_prefix("cpu ")?.split_whitespace().nth(7)?.parse().ok()?;
