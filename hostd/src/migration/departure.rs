@@ -32,6 +32,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the target may take to start its QEMU, which clears all hugepages of the VM first.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(600);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// QEMU counts what waits in a socket as sent, so that would lengthen the pause. Linux lets 4 MiB wait in each.
+const MAX_UNSENT_BYTES: u32 = 256 << 10;
 
 /// A transfer in the background.
 #[derive(Debug)]
@@ -114,6 +116,7 @@ impl Migrations {
         let expected = ExpectedPeer::with_name(Role::Host, peer.name.as_str());
         let config = self.credentials.client_config_for_protocol(expected, PROTOCOL);
         let mut link = berth_pki::connect(&peer.address, config, CONNECT_TIMEOUT).await?;
+        socket2::SockRef::from(link.get_ref().0).set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
         let open = wire::Open { migration: migration.to_string(), vm: vm.to_string(), purpose: purpose.into() };
         let answer = wire::call(&mut link, Request::Open(open), SILENCE_LIMIT).await?;
         Ok((link, answer))
@@ -213,9 +216,11 @@ impl Transfer {
     }
 
     async fn report_progress(self: Arc<Self>) {
-        let vm = self.vm;
+        let (vm, limit) = (self.vm, self.order.settings.max_downtime);
         if let Ok(Some(figures)) = self.migrations.call(move |backend| backend.libvirt().migration_figures(vm)).await {
             self.tell_agent(MigrationEvent::Progress(figures)).await;
+            // After a failure, the next figures bring another attempt.
+            drop(self.migrations.call(move |backend| backend.libvirt().limit_last_pass(vm, limit, &figures)).await);
         }
     }
 

@@ -1,5 +1,6 @@
 //! Cookies, in which the libvirt daemons of a migration tell each other what the domain's XML lacks.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use berth_model::{ClusterId, Millis, VmUid};
@@ -70,11 +71,16 @@ impl Cookie {
     }
 }
 
-/// Takes the cookie of this host's Perform. None if the migration has not paused the guest.
-pub(super) fn time_since_pause(cookie: &[u8], now: SystemTime) -> Option<Millis> {
+/// Takes the cookie of this host's Perform. The names are those of the statistics of a job, but copied disks do not count.
+pub(super) fn statistics(cookie: &[u8]) -> Option<BTreeMap<String, u64>> {
     let document = allowed::parse(str::from_utf8(cookie).ok()?).ok()?;
-    let stopped = metadata::child(metadata::child(document.root_element(), "statistics")?, "stopped")?;
-    let stopped = stopped.text()?.parse().ok().filter(|millis| *millis > 0)?;
+    let fields = metadata::child(document.root_element(), "statistics")?.children();
+    Some(fields.filter_map(|field| Some((field.tag_name().name().to_owned(), field.text()?.parse().ok()?))).collect())
+}
+
+/// Takes the same cookie. None if the migration has not paused the guest.
+pub(super) fn time_since_pause(cookie: &[u8], now: SystemTime) -> Option<Millis> {
+    let stopped = statistics(cookie)?.remove("stopped").filter(|millis| *millis > 0)?;
     let since = now.duration_since(SystemTime::UNIX_EPOCH + Duration::from_millis(stopped)).ok()?;
     u64::try_from(since.as_millis()).ok().map(Millis)
 }

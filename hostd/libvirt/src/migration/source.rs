@@ -32,6 +32,12 @@ use crate::{ffi, metadata};
 const ABORT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The part of the pause that QEMU does not count: a commit, a synced write on each host, and libvirt's Finish.
 const SWITCH_DURATION: Millis = Millis(120);
+/// QEMU pauses the guest as soon as the rest fits into the time for the last pass. With most guests, a pass more leaves far less.
+const SHORT_LAST_PASS: Millis = Millis(5);
+/// From this pass on, the last one may take all the time that the limit leaves.
+const FIRST_PASS_AT_LIMIT: u32 = 4;
+/// With a higher limit, further passes could take so long that the migration would seem to stall.
+const MAX_SHORTENED_LIMIT: Millis = Millis::seconds(1);
 /// Earlier versions reject the parameter that keeps the copy of a raw disk sparse. Only a migration could probe that.
 const FIRST_LIBVIRT_WITH_ZERO_DETECTION: u64 = 10_009_000;
 
@@ -84,13 +90,24 @@ impl LibvirtBackend {
             client.begin(&domain, &Request::new(&settings, &sockets, &copied_disks, DiskCopy::Incremental))?;
         // Only now is it certain that no other migration uses the sockets.
         directory.create_empty()?;
-        self.run_on_disks(vm, "limiting the downtime of", move |domain| {
-            Ok(domain.migrate_set_max_downtime(time_for_last_pass(settings.max_downtime).0, 0)?)
-        })?;
+        self.limit_last_pass(vm, settings.max_downtime, &MigrationFigures::default())?;
         let detects_zeroes = version >= FIRST_LIBVIRT_WITH_ZERO_DETECTION;
         let outgoing =
             Outgoing { backend: self.clone(), vm, client, domain, settings, sockets, copied_disks, detects_zeroes };
         Ok((outgoing, Offer { xml: without_settings_of_host(&xml), cookie }))
+    }
+
+    /// Must be repeated with new figures while the VM migrates, or a busy guest may never arrive.
+    pub fn limit_last_pass(
+        &self,
+        vm: VmUid,
+        max_downtime: Millis,
+        figures: &MigrationFigures,
+    ) -> Result<(), BackendError> {
+        let time = time_for_last_pass(max_downtime, figures);
+        self.run_on_disks(vm, "limiting the downtime of", move |domain| {
+            Ok(domain.migrate_set_max_downtime(time.0, 0).map(drop)?)
+        })
     }
 
     /// The progress of the VM's outgoing migration; none if it has none.
@@ -170,10 +187,14 @@ impl Outgoing {
         }
         let cookie =
             self.client.perform(&self.domain, &request, &answer.for_libvirt(self.backend.options().cluster, vm))?;
-        let figures = self.backend.migration_figures(vm).unwrap_or_else(|error| {
-            tracing::warn!(vm.id = %vm, %error, "cannot read the metrics of the migration, which continues");
-            None
-        });
+        // The paused guest waits for each call.
+        let figures = match cookie::statistics(&cookie).filter(|_| self.copied_disks.is_empty()) {
+            Some(statistics) => Some(figures(&statistics)),
+            None => self.backend.migration_figures(vm).unwrap_or_else(|error| {
+                tracing::warn!(vm.id = %vm, %error, "cannot read the metrics of the migration, which continues");
+                None
+            }),
+        };
         let paused_for = cookie::time_since_pause(&cookie, SystemTime::now()).unwrap_or_default();
         Ok(Performed { cookie, figures: figures.unwrap_or_default(), paused_for })
     }
@@ -197,9 +218,11 @@ fn unless_stopped<T>(result: Result<T, BackendError>) -> Result<Option<T>, Backe
     }
 }
 
-/// Half of a limit that no switch can keep, so that the migration still ends.
-fn time_for_last_pass(max_downtime: Millis) -> Millis {
-    Millis(max_downtime.0.saturating_sub(SWITCH_DURATION.0).max(max_downtime.0 / 2).max(1))
+fn time_for_last_pass(max_downtime: Millis, figures: &MigrationFigures) -> Millis {
+    // Half of a limit that no switch can keep, so that the migration still ends.
+    let longest = Millis(max_downtime.0.saturating_sub(SWITCH_DURATION.0).max(max_downtime.0 / 2).max(1));
+    let is_busy = figures.passes >= FIRST_PASS_AT_LIMIT || figures.throttle_percent > 0;
+    if is_busy || max_downtime > MAX_SHORTENED_LIMIT { longest } else { longest.min(SHORT_LAST_PASS) }
 }
 
 /// The statistics of the domain's job, if that is an outgoing migration and not, say, a backup.
@@ -245,9 +268,18 @@ pub(super) fn without_settings_of_host(xml: &str) -> String {
 mod tests {
     use super::*;
 
+    fn times(passes: u32, throttle_percent: u32) -> [u64; 4] {
+        let figures = MigrationFigures { passes, throttle_percent, ..MigrationFigures::default() };
+        [0, 100, 300, 5000].map(|millis| time_for_last_pass(Millis(millis), &figures).0)
+    }
+
     #[test]
-    fn last_pass_leaves_time_for_the_switch() {
-        let limits = [0, 100, 300, 5000].map(|millis| time_for_last_pass(Millis(millis)).0);
-        assert_eq!(limits, [1, 50, 180, 4880]);
+    fn last_pass_of_busy_guest_leaves_time_for_the_switch() {
+        assert_eq!([times(4, 0), times(2, 20)], [[1, 50, 180, 4880]; 2]);
+    }
+
+    #[test]
+    fn first_passes_aim_at_a_short_pause() {
+        assert_eq!([times(0, 0), times(3, 0)], [[1, 5, 5, 4880]; 2]);
     }
 }
