@@ -9,11 +9,13 @@ use berth_model::network::DirectoryChange;
 use berth_model::{Name, NetworkUid};
 use berth_proto::convert::encode_directory_change;
 use berth_proto::v1;
+use bytes::Bytes;
+use prost::Message as _;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-/// Messages for one host, each with the time before which it is not sent.
-type Queue = mpsc::Sender<(v1::DirectoryUpdates, Instant)>;
+/// Messages for one host, each in pieces and with the time before which it is not sent.
+type Queue = mpsc::Sender<(Vec<Bytes>, Instant)>;
 
 /// A handle to the directory streams of all hosts; its clones share them.
 #[derive(Clone, Debug, Default)]
@@ -45,27 +47,31 @@ impl DirectoryHub {
 
 impl DirectoryLink for DirectoryHub {
     type Stream = Queue;
-    type Update = v1::DirectoryUpdate;
+    /// An encoded [`v1::DirectoryUpdates`] with one update.
+    type Update = Bytes;
 
     fn take_inbox(&mut self) -> DirectoryInbox<Queue> {
         std::mem::take(&mut self.inbox())
     }
 
     fn encode(uid: NetworkUid, network: &NetworkDirectory, change: &DirectoryChange, is_whole: bool) -> Self::Update {
+        let part_digests = network.parts_of(change).0;
         let (digest, rules_digest, change) = (network.digest, network.rules_digest, encode_directory_change(change));
-        v1::DirectoryUpdate { network: uid.to_string(), digest, rules_digest, is_whole, change }
+        let update =
+            v1::DirectoryUpdate { network: uid.to_string(), digest, rules_digest, is_whole, change, part_digests };
+        v1::DirectoryUpdates { updates: vec![update], ..Default::default() }.encode_to_vec().into()
     }
 
     fn size(update: &Self::Update) -> u64 {
-        update.change.len() as u64
+        update.len() as u64
     }
 
     fn send(&mut self, stream: &Queue, message: DirectoryMessage<Self::Update>, delay: Duration) -> bool {
         let removed = message.removed.iter().map(ToString::to_string).collect();
         let peers = message.peers.as_deref().map(Into::into);
-        stream
-            .try_send((v1::DirectoryUpdates { updates: message.updates, removed, peers }, Instant::now() + delay))
-            .is_ok()
+        let mut pieces = message.updates;
+        pieces.push(v1::DirectoryUpdates { updates: Vec::new(), removed, peers }.encode_to_vec().into());
+        stream.try_send((pieces, Instant::now() + delay)).is_ok()
     }
 
     fn is_closed(&self, stream: &Queue) -> bool {

@@ -27,7 +27,7 @@ use crate::{Meta, Name, NetworkUid, VmUid};
 pub use bgp::{BgpPeerSpec, BgpReport, BgpRoute, BgpSession, HostPeer};
 pub use directory::{
     AnnouncedTarget, Announcement, Balancer, CompiledPolicy, CompiledRule, Direction, Directory, DirectoryChange,
-    GroupId, Member, NetworkRules, Party, SharedAddress, TunnelEnd, Verdict,
+    GroupId, Member, NetworkRules, PartDigests, Party, SharedAddress, TunnelEnd, Verdict,
 };
 pub use link::{Addressing, InterfaceName, InterfaceNameError, Link, Provider, Transport};
 pub use needed::{AddressRole, NeededAddress};

@@ -8,6 +8,7 @@ use std::time::Duration;
 use berth_model::session::{ToController, ToHost};
 use berth_model::{HostUid, Millis, Name};
 use berth_state::Body;
+use futures::{Stream, StreamExt as _};
 use tokio::sync::{Notify, mpsc};
 
 use crate::desired::ChangedVms;
@@ -150,10 +151,10 @@ impl Control {
     pub async fn serve_host(
         &self,
         certified_name: &str,
-        inbound: &mut mpsc::Receiver<ToController>,
+        inbound: &mut (dyn Stream<Item = ToController> + Send + Unpin),
         outbound: &mpsc::Sender<ToHost>,
     ) -> Result<(), Error> {
-        let first = tokio::time::timeout(HELLO_TIMEOUT, inbound.recv()).await;
+        let first = tokio::time::timeout(HELLO_TIMEOUT, inbound.next()).await;
         let Ok(Some(ToController::Hello(hello))) = first else {
             let message =
                 format!("the host did not send a Hello as its first message within {} s", HELLO_TIMEOUT.as_secs());
@@ -228,7 +229,7 @@ impl Control {
     async fn run_session(
         &self,
         session: &mut HostSession,
-        inbound: &mut mpsc::Receiver<ToController>,
+        inbound: &mut (dyn Stream<Item = ToController> + Send + Unpin),
         outbound: &mpsc::Sender<ToHost>,
         subscription: &Subscription,
         leadership: &mut tokio::sync::watch::Receiver<Leadership>,
@@ -254,7 +255,7 @@ impl Control {
                         }
                     }
                     changed_vms = subscription.changed() => self.send_desired(session, &changed_vms, outbound).await,
-                    message = inbound.recv() => match message {
+                    message = inbound.next() => match message {
                         None => return Ok(()),
                         Some(message) => {
                             self.last_heartbeats.record(session.host(), self.environment.uptime());

@@ -271,7 +271,10 @@ impl Member {
         let (to, mut inbound) = mpsc::channel(8);
         let (outbound, from) = mpsc::channel(16);
         let (control, certified_name) = (self.cluster_handle.clone(), hello.name.to_string());
-        let task = tokio::spawn(async move { control.serve_host(&certified_name, &mut inbound, &outbound).await });
+        let task = tokio::spawn(async move {
+            let mut messages = futures::stream::poll_fn(|context| inbound.poll_recv(context));
+            control.serve_host(&certified_name, &mut messages, &outbound).await
+        });
         to.send(ToController::Hello(hello)).await.unwrap();
         FakeHost { sender: to, receiver: from, task }
     }

@@ -1,31 +1,29 @@
 //! API service for host sessions: moves messages between the connection and the session in berth-control.
 
-use std::pin::Pin;
-
 use berth_model::session::{ToController, ToHost};
 use berth_proto::v1;
-use berth_proto::v1::agent_service_server::AgentService;
-use futures::{Stream, StreamExt};
+use futures::StreamExt as _;
+use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
+use super::host_stream::{HostStream, Outgoing};
 use super::{AuthenticatedCaller, ServiceContext, error};
 
 pub(super) struct Service(pub(super) ServiceContext);
 
-/// Messages of one host that may wait to be handled: heartbeats and two reports. A host that sends more has to wait.
-const MAX_INBOUND_MESSAGES: usize = 8;
 /// Messages that may wait for a slow host. When they are full, its session waits too, until missing heartbeats end it.
 const MAX_OUTBOUND_MESSAGES: usize = 16;
 
-impl AgentService for Service {
-    type SessionStream = Pin<Box<dyn Stream<Item = Result<v1::ToHost, Status>> + Send>>;
+impl HostStream for Service {
+    const SERVICE: &str = v1::agent_service_server::SERVICE_NAME;
+    const METHOD: &str = "Session";
+    /// A full report of several hundred VMs.
+    const MAX_INCOMING_BYTES: usize = 8 << 20;
+    type Incoming = v1::ToController;
 
-    async fn session(
-        &self,
-        request: Request<Streaming<v1::ToController>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
+    async fn open(&self, request: Request<Streaming<v1::ToController>>) -> Result<Outgoing, Status> {
         let certified_name = request
             .extensions()
             .get::<AuthenticatedCaller>()
@@ -33,34 +31,11 @@ impl AgentService for Service {
             .identity
             .name()
             .to_owned();
-        let mut messages = request.into_inner();
-        let (to_session, mut inbound) = mpsc::channel::<ToController>(MAX_INBOUND_MESSAGES);
         let (outbound, from_session) = mpsc::channel::<ToHost>(MAX_OUTBOUND_MESSAGES);
-        let host = certified_name.clone();
-        tokio::spawn(async move {
-            while let Some(received) = messages.next().await {
-                match received.map(ToController::try_from) {
-                    Ok(Ok(received)) => {
-                        if to_session.send(received).await.is_err() {
-                            return;
-                        }
-                    }
-                    Ok(Err(malformed)) => {
-                        tracing::warn!(
-                            host.name = host,
-                            "closing a host session after an invalid message: {malformed}"
-                        );
-                        return;
-                    }
-                    Err(broken) => {
-                        tracing::debug!(host.name = host, "the stream of a host broke: {broken}");
-                        return;
-                    }
-                }
-            }
-        });
+        let messages = request.into_inner();
         let shared = self.0.clone();
         tokio::spawn(async move {
+            let mut inbound = tokio_stream::StreamExt::map_while(messages, |received| parse(received, &certified_name));
             let served = shared.cluster_handle.serve_host(&certified_name, &mut inbound, &outbound);
             let ended = tokio::select! {
                 ended = served => ended,
@@ -74,7 +49,20 @@ impl AgentService for Service {
                 tracing::warn!(host.name = certified_name, code = failure.code, "host session failed: {failure}");
             }
         });
-        let stream = ReceiverStream::new(from_session).map(|message| Ok(v1::ToHost::from(&message)));
-        Ok(Response::new(Box::pin(stream)))
+        Ok(ReceiverStream::new(from_session)
+            .map(|message| vec![v1::ToHost::from(&message).encode_to_vec().into()])
+            .boxed())
     }
+}
+
+/// None ends the session.
+fn parse(received: Result<v1::ToController, Status>, host: &str) -> Option<ToController> {
+    match received.map(ToController::try_from) {
+        Ok(Ok(message)) => return Some(message),
+        Ok(Err(malformed)) => {
+            tracing::warn!(host.name = host, "closing a host session after an invalid message: {malformed}");
+        }
+        Err(broken) => tracing::debug!(host.name = host, "the stream of a host broke: {broken}"),
+    }
+    None
 }

@@ -3,20 +3,20 @@
 //! [`DirectoryHub`]: crate::directory_hub::DirectoryHub
 
 use std::collections::BTreeMap;
-use std::pin::Pin;
 
 use berth_control::leader::NewStream;
-use berth_control::network::{AddressClaim, AnnouncementReport, HostReport};
+use berth_control::network::{AddressClaim, AnnouncementReport, HeldDirectory, HostReport};
+use berth_model::network::PartDigests;
 use berth_model::{Name, NetworkUid, Timestamp};
 use berth_proto::convert::parse_field;
-use berth_proto::v1::directory_service_server::DirectoryService;
 use berth_proto::{ConvertError, v1};
-use futures::{Stream, StreamExt as _};
+use futures::StreamExt as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
+use super::host_stream::{HostStream, Outgoing};
 use super::{ServiceContext, caller, error};
 
 pub(super) struct Service(pub(super) ServiceContext);
@@ -29,10 +29,10 @@ const MAX_UNHEALTHY_ENDPOINTS: usize = 256;
 /// Length of a key of WireGuard in Base64.
 const KEY_CHARS: usize = 44;
 
-fn parse_digests(
+fn parse_digests<T>(
     wire: &v1::DirectoryReport,
-    pick: impl Fn(&v1::ProgrammedNetwork) -> u64,
-) -> Result<BTreeMap<NetworkUid, u64>, ConvertError> {
+    pick: impl Fn(&v1::ProgrammedNetwork) -> T,
+) -> Result<BTreeMap<NetworkUid, T>, ConvertError> {
     wire.networks
         .iter()
         .map(|network| Ok((parse_field(&network.network, "networks.network")?, pick(network))))
@@ -73,26 +73,30 @@ fn parse_report(wire: v1::DirectoryReport) -> Result<HostReport, ConvertError> {
     })
 }
 
-impl DirectoryService for Service {
-    type SyncDirectoriesStream = Pin<Box<dyn Stream<Item = Result<v1::DirectoryUpdates, Status>> + Send>>;
+impl HostStream for Service {
+    const SERVICE: &str = v1::directory_service_server::SERVICE_NAME;
+    const METHOD: &str = "SyncDirectories";
+    const MAX_INCOMING_BYTES: usize = super::MAX_OPERATOR_REQUEST_BYTES;
+    type Incoming = v1::DirectoryReport;
 
-    async fn sync_directories(
-        &self,
-        request: Request<Streaming<v1::DirectoryReport>>,
-    ) -> Result<Response<Self::SyncDirectoriesStream>, Status> {
+    async fn open(&self, request: Request<Streaming<v1::DirectoryReport>>) -> Result<Outgoing, Status> {
         let malformed = |problem: ConvertError| error::malformed(&problem);
         let host: Name =
             parse_field(&caller::actor(&request)?.name, "the name in the certificate").map_err(malformed)?;
         let (mut reports, hub) = (request.into_inner(), self.0.hosts.directories.clone());
         let first = reports.message().await?.ok_or_else(|| error::missing("the first report"))?;
-        let digests = parse_digests(&first, |network| network.digest).map_err(malformed)?;
+        let held = parse_digests(&first, |network| HeldDirectory {
+            digest: network.digest,
+            parts: PartDigests(network.part_digests.clone()),
+        })
+        .map_err(malformed)?;
         let first = parse_report(first).map_err(malformed)?;
         // Only a leader empties the hub. A stream that ends makes the host try again.
         if !self.0.cluster_handle.leadership().is_leader {
-            return Ok(Response::new(Box::pin(futures::stream::empty())));
+            return Ok(futures::stream::empty().boxed());
         }
         let (queue, outgoing) = mpsc::channel(MAX_WAITING_UPDATES);
-        hub.open(host.clone(), NewStream { digests, queue }, first);
+        hub.open(host.clone(), NewStream { held, queue }, first);
         let reading = AbortOnDropHandle::new(tokio::spawn(async move {
             while let Ok(Some(report)) = reports.message().await {
                 match parse_report(report) {
@@ -108,6 +112,6 @@ impl DirectoryService for Service {
             message
         });
         let outgoing = outgoing.take_until(reading).take_until(self.0.shutdown.clone().cancelled_owned());
-        Ok(Response::new(Box::pin(outgoing.map(Ok))))
+        Ok(outgoing.boxed())
     }
 }

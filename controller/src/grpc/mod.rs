@@ -29,6 +29,7 @@ mod guest_cluster;
 mod guest_infrastructure;
 mod history;
 mod host;
+mod host_stream;
 mod image;
 mod instancetype;
 mod job;
@@ -69,7 +70,6 @@ use berth_pki::{AcceptedAny, Credentials, Role};
 use berth_proto::autoscaler::cloud_provider_server::CloudProviderServer;
 use berth_proto::v1::access_service_server::AccessServiceServer;
 use berth_proto::v1::account_service_server::AccountServiceServer;
-use berth_proto::v1::agent_service_server::AgentServiceServer;
 use berth_proto::v1::appliance_service_server::ApplianceServiceServer;
 use berth_proto::v1::backup_service_server::BackupServiceServer;
 use berth_proto::v1::browse_service_server::BrowseServiceServer;
@@ -77,7 +77,6 @@ use berth_proto::v1::ceph_service_server::CephServiceServer;
 use berth_proto::v1::certificate_service_server::CertificateServiceServer;
 use berth_proto::v1::cluster_service_server::ClusterServiceServer;
 use berth_proto::v1::credential_service_server::CredentialServiceServer;
-use berth_proto::v1::directory_service_server::DirectoryServiceServer;
 use berth_proto::v1::drain_service_server::DrainServiceServer;
 use berth_proto::v1::dry_run_service_server::DryRunServiceServer;
 use berth_proto::v1::failover_service_server::FailoverServiceServer;
@@ -187,8 +186,6 @@ impl ServiceContext {
 const MAX_OPERATOR_REQUEST_BYTES: usize = 2 << 20;
 /// Maximum size of a request of an anonymous client: a token and a key. ID tokens have some kilobytes.
 const MAX_JOIN_REQUEST_BYTES: usize = 16 << 10;
-/// Maximum size of a message from a host: a full report of several hundred VMs.
-const AGENT_MESSAGE_LIMIT: usize = 8 << 20;
 
 /// Role for the services for operators. What a caller may do there depends on its account.
 const OPERATOR_ROLES: &[Role] = &[Role::Operator];
@@ -294,8 +291,14 @@ pub(crate) async fn serve(
         .add_service(guarded!(BackupServiceServer, backup::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(AccessServiceServer, access::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(PeerServiceServer, peer::Service(context.clone()), &[Role::Controller], limit))
-        .add_service(guarded!(AgentServiceServer, agent::Service(context.clone()), &[Role::Host], AGENT_MESSAGE_LIMIT))
-        .add_service(guarded!(DirectoryServiceServer, directory::Service(context.clone()), &[Role::Host], limit))
+        .add_service(InterceptedService::new(
+            host_stream::Server::new(agent::Service(context.clone())),
+            guard(&[Role::Host]),
+        ))
+        .add_service(InterceptedService::new(
+            host_stream::Server::new(directory::Service(context.clone())),
+            guard(&[Role::Host]),
+        ))
         .add_service(guarded!(
             CloudProviderServer,
             autoscaler::Service(context.cluster_handle.clone()),

@@ -8,7 +8,7 @@ use berth_proto::convert::encode_directory_change;
 use berth_proto::v1;
 use prost::Message as _;
 
-use super::Received;
+use super::{Digests, Received};
 
 pub(super) fn load(path: &Path) -> Received {
     let mut received = Received::default();
@@ -31,9 +31,17 @@ pub(super) fn load(path: &Path) -> Received {
 
 pub(super) fn save(path: &Path, received: &Received) -> io::Result<()> {
     let updates = received.directories.iter().map(|(uid, directory)| {
-        let (digest, rules_digest) = received.digests.get(uid).map_or((0, 0), |digests| (digests.whole, digests.rules));
+        let Digests { parts, whole: digest, rules: rules_digest } =
+            received.digests.get(uid).cloned().unwrap_or_default();
         let change = encode_directory_change(&directory.to_change());
-        v1::DirectoryUpdate { network: uid.to_string(), digest, rules_digest, is_whole: true, change }
+        v1::DirectoryUpdate {
+            network: uid.to_string(),
+            digest,
+            rules_digest,
+            is_whole: true,
+            change,
+            part_digests: parts.0,
+        }
     });
     let peers = received.peers.as_deref().map(Into::into);
     let unfinished = path.with_extension("new");

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use berth_hostnet::Directories;
 use berth_model::NetworkUid;
-use berth_model::network::{Directory, HostPeer};
+use berth_model::network::{Directory, HostPeer, PartDigests};
 use berth_proto::convert::{decode_directory_change, parse_field};
 use berth_proto::v1::directory_service_client::DirectoryServiceClient;
 use berth_proto::{ConvertError, v1};
@@ -27,6 +27,8 @@ use tonic::{Code, Status};
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The directories of 50,000 VMs take less than one MiB.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
+/// So many digests of parts take a tenth of what a leader accepts in a report.
+const MAX_REPORTED_PARTS: usize = 12_000;
 
 /// Cheap to clone. The default is that of a simulated host, which confirms directories without reading them.
 #[derive(Clone, Debug, Default)]
@@ -36,8 +38,9 @@ pub struct DirectorySync {
     is_real: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Digests {
+    parts: PartDigests,
     whole: u64,
     rules: u64,
 }
@@ -68,11 +71,12 @@ impl Received {
         }
         for update in message.updates {
             let uid = parse_field(&update.network, "network")?;
-            self.digests.remove(&uid);
+            let mut parts = self.digests.remove(&uid).filter(|_| !update.is_whole).unwrap_or_default().parts;
             if is_real {
                 self.change_directory(uid, &update)?;
             }
-            self.digests.insert(uid, Digests { whole: update.digest, rules: update.rules_digest });
+            parts.update(update.part_digests);
+            self.digests.insert(uid, Digests { parts, whole: update.digest, rules: update.rules_digest });
         }
         Ok(())
     }
@@ -95,7 +99,10 @@ impl Received {
     /// The entries of a report. They lack the digest of the whole, so that a change of members needs no new report.
     fn confirmations(&self) -> BTreeMap<NetworkUid, v1::ProgrammedNetwork> {
         let confirm = |(uid, digests): (&NetworkUid, &Digests)| {
-            (*uid, v1::ProgrammedNetwork { network: uid.to_string(), digest: 0, rules_digest: digests.rules })
+            (
+                *uid,
+                v1::ProgrammedNetwork { network: uid.to_string(), rules_digest: digests.rules, ..Default::default() },
+            )
         };
         self.digests.iter().map(confirm).collect()
     }
@@ -131,13 +138,16 @@ impl DirectorySync {
         let mut reports = self.report.subscribe();
         let mut first = reports.borrow_and_update().clone();
         let programmed = std::mem::take(&mut first.networks);
+        let mut room = MAX_REPORTED_PARTS;
         for (uid, digests) in &self.received.borrow().digests {
             let network = uid.to_string();
             let rules_digest = programmed
                 .iter()
                 .find(|candidate| candidate.network == network)
                 .map_or(0, |candidate| candidate.rules_digest);
-            first.networks.push(v1::ProgrammedNetwork { network, digest: digests.whole, rules_digest });
+            let part_digests = if digests.parts.0.len() <= room { digests.parts.0.clone() } else { BTreeMap::new() };
+            room -= part_digests.len();
+            first.networks.push(v1::ProgrammedNetwork { network, digest: digests.whole, rules_digest, part_digests });
         }
         let reports = tokio_stream::once(first).chain(WatchStream::from_changes(reports));
         let mut client = DirectoryServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);

@@ -34,6 +34,32 @@ pub struct DirectoryChange {
     pub members: Vec<(Ipv4Addr, Option<Member>)>,
 }
 
+/// The digests of the parts of a directory, by their numbers. Only a leader knows what they mean; a host returns them to the next one.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PartDigests(pub BTreeMap<u32, u64>);
+
+impl PartDigests {
+    /// A digest of 0 removes its part.
+    pub fn update(&mut self, changes: impl IntoIterator<Item = (u32, u64)>) {
+        for (part, digest) in changes {
+            if digest == 0 {
+                self.0.remove(&part);
+            } else {
+                self.0.insert(part, digest);
+            }
+        }
+    }
+
+    pub fn get(&self, part: u32) -> u64 {
+        self.0.get(&part).copied().unwrap_or(0)
+    }
+
+    /// The digest of the whole directory.
+    pub fn sum(&self) -> u64 {
+        self.0.values().copied().fold(0, u64::wrapping_add)
+    }
+}
+
 /// A host of the network.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct TunnelEnd {

@@ -231,9 +231,8 @@ async fn session_requires_exactly_one_hello() {
     let mut host = connect_host(&member).await;
     host.sender.send(ToController::Hello(hello(1))).await.unwrap();
     assert!(matches!(host.next_message().await, ToHost::Refuse { .. }));
-    let (to, mut inbound) = tokio::sync::mpsc::channel(1);
+    let mut inbound = futures::stream::iter([ToController::Heartbeat { number: 1 }]);
     let (outbound, _from) = tokio::sync::mpsc::channel(1);
-    to.send(ToController::Heartbeat { number: 1 }).await.unwrap();
     let ended = member.cluster_handle.serve_host("h1", &mut inbound, &outbound).await;
     assert_eq!(ended.unwrap_err().code, "BE-1012");
 }

@@ -6,13 +6,15 @@ use std::time::Duration;
 use berth_model::network::{DirectoryChange, HostPeer};
 use berth_model::{Millis, Name, NetworkUid};
 
-use crate::network::{Directories, HostReports, NetworkDirectory, PeersByHost};
+use crate::network::{Directories, HeldDirectory, HostReports, NetworkDirectory, PeersByHost};
 
 /// Time between the messages to two hosts. A thousand messages at once would hold up the leader's other work.
 const MESSAGE_SPACING: Duration = Duration::from_micros(500);
-/// The first messages of streams take at most 800 Mbit/s. After an election, every host may need whole directories, and the
+/// The first messages of streams take at most 800 Mbit/s. After a power cut, every host needs whole directories, and the
 /// log and the sessions need the same link.
 const NANOS_PER_BYTE: u64 = 10;
+/// Hosts get the same changes, so they have few different versions of a directory. With a further one, they get the whole.
+const MAX_CATCH_UPS: usize = 16;
 
 /// The queues between the leader and the streams of hosts. Nothing here waits or reaches the network.
 pub trait DirectoryLink: Send + 'static {
@@ -50,8 +52,7 @@ impl<S> Default for DirectoryInbox<S> {
 
 #[derive(Debug)]
 pub struct NewStream<S> {
-    /// The digests of the directories that the host has.
-    pub digests: BTreeMap<NetworkUid, u64>,
+    pub held: BTreeMap<NetworkUid, HeldDirectory>,
     pub queue: S,
 }
 
@@ -77,7 +78,7 @@ pub(super) struct Streams<L: DirectoryLink> {
     ended: Vec<Name>,
     /// The uptime at which the first messages of the streams so far have had their time.
     next_first_message: Duration,
-    whole: WholeDirectories<L>,
+    catch_ups: CatchUps<L>,
     peers: PeersByHost,
 }
 
@@ -86,25 +87,42 @@ struct Stream<S> {
     networks: BTreeSet<NetworkUid>,
 }
 
-/// Encoded directories with their digests, as far as a host has needed them.
-struct WholeDirectories<L: DirectoryLink>(BTreeMap<NetworkUid, (u64, L::Update)>);
+/// The updates that hosts have needed to catch up with a directory, with the digest to which they lead.
+struct CatchUps<L: DirectoryLink>(BTreeMap<NetworkUid, (u64, UpdatesByStart<L>)>);
 
-impl<L: DirectoryLink> WholeDirectories<L> {
-    fn get(&mut self, uid: NetworkUid, network: &NetworkDirectory) -> L::Update {
-        let encode = || (network.digest, L::encode(uid, network, &network.directory.to_change(), true));
-        self.0.entry(uid).or_insert_with(encode).1.clone()
+/// By the parts from which they start. Their sum would not do: one host could invent parts with the sum that others have.
+type UpdatesByStart<L> = BTreeMap<BTreeMap<u32, u64>, <L as DirectoryLink>::Update>;
+
+impl<L: DirectoryLink> CatchUps<L> {
+    fn get(&mut self, uid: NetworkUid, network: &NetworkDirectory, held: Option<&HeldDirectory>) -> L::Update {
+        let (_, updates) = self.0.entry(uid).or_insert_with(|| (network.digest, BTreeMap::new()));
+        if let Some(held) = held.filter(|held| held.has_all_parts()) {
+            if let Some(update) = updates.get(&held.parts.0) {
+                return update.clone();
+            }
+            if updates.len() < MAX_CATCH_UPS
+                && let Some(change) = network.change_from(&held.parts)
+            {
+                let update = L::encode(uid, network, &change, false);
+                updates.insert(held.parts.0.clone(), update.clone());
+                return update;
+            }
+        }
+        updates
+            .entry(BTreeMap::new())
+            .or_insert_with(|| L::encode(uid, network, &network.directory.to_change(), true))
+            .clone()
     }
 }
 
 impl<L: DirectoryLink> Streams<L> {
     pub(super) const fn new(link: L) -> Self {
-        let whole = WholeDirectories(BTreeMap::new());
         Self {
             link,
             hosts: BTreeMap::new(),
             ended: Vec::new(),
             next_first_message: Duration::ZERO,
-            whole,
+            catch_ups: CatchUps(BTreeMap::new()),
             peers: PeersByHost::new(),
         }
     }
@@ -126,14 +144,16 @@ impl<L: DirectoryLink> Streams<L> {
         self.ended.extend(self.hosts.remove_entry(host).map(|(host, _)| host));
     }
 
-    /// Sends the directories that the host lacks, or an empty message.
+    /// Sends what the host lacks, or an empty message.
     pub(super) fn open(&mut self, host: Name, stream: NewStream<L::Stream>, directories: &Directories, now: Millis) {
-        let NewStream { digests, queue } = stream;
+        let NewStream { held, queue } = stream;
         let networks: BTreeSet<_> = directories.carried_by(&host).map(|(uid, _)| uid).collect();
-        let lacking = directories.carried_by(&host).filter(|(uid, network)| digests.get(uid) != Some(&network.digest));
+        let lacking = directories
+            .carried_by(&host)
+            .filter(|(uid, network)| held.get(uid).is_none_or(|held| held.digest != network.digest));
         let message = DirectoryMessage {
-            updates: lacking.map(|(uid, network)| self.whole.get(uid, network)).collect(),
-            removed: digests.into_keys().filter(|uid| !networks.contains(uid)).collect(),
+            updates: lacking.map(|(uid, network)| self.catch_ups.get(uid, network, held.get(&uid))).collect(),
+            removed: held.into_keys().filter(|uid| !networks.contains(uid)).collect(),
             peers: Some(self.peers.get(&host).cloned().unwrap_or_default()),
         };
         self.end(&host);
@@ -167,7 +187,9 @@ impl<L: DirectoryLink> Streams<L> {
         directories: &Directories,
         changes: &BTreeMap<NetworkUid, DirectoryChange>,
     ) -> u32 {
-        self.whole.0.retain(|uid, (digest, _)| directories.get(*uid).is_some_and(|network| network.digest == *digest));
+        self.catch_ups
+            .0
+            .retain(|uid, (digest, _)| directories.get(*uid).is_some_and(|network| network.digest == *digest));
         let mut messages: BTreeMap<Name, DirectoryMessage<L::Update>> = BTreeMap::new();
         for (uid, change) in changes {
             let Some(network) = directories.get(*uid) else { continue };
@@ -175,7 +197,7 @@ impl<L: DirectoryLink> Streams<L> {
             for host in &network.carriers {
                 let Some(stream) = self.hosts.get_mut(host) else { continue };
                 messages.entry(host.clone()).or_default().updates.push(if stream.networks.insert(*uid) {
-                    self.whole.get(*uid, network)
+                    self.catch_ups.get(*uid, network, None)
                 } else {
                     encoded.get_or_insert_with(|| L::encode(*uid, network, change, false)).clone()
                 });
@@ -250,7 +272,7 @@ pub(super) mod tests {
 
     fn open(streams: &mut Streams<TestLink>, host: &str, directories: &Directories) -> mpsc::Receiver<Queued> {
         let (queue, sent) = mpsc::channel(1);
-        streams.open(name(host), NewStream { digests: BTreeMap::new(), queue }, directories, Millis(5));
+        streams.open(name(host), NewStream { held: BTreeMap::new(), queue }, directories, Millis(5));
         sent
     }
 

@@ -7,15 +7,16 @@ use std::sync::Arc;
 use berth_model::host::Host;
 use berth_model::mobility::{Migration, MigrationState};
 use berth_model::network::{
-    Directory, DirectoryChange, Member, Network, NetworkObject, NetworkObjectKind, NetworkObjectSpec, TunnelEnd,
+    Directory, DirectoryChange, Member, Network, NetworkObject, NetworkObjectKind, NetworkObjectSpec, PartDigests,
+    TunnelEnd,
 };
 use berth_model::{Name, NetworkUid, Revision, VmUid};
 use berth_state::Cluster;
 use berth_state::table::Subset;
 use imbl::ordmap::DiffItem;
 
-use super::HostReports;
 use super::compile::{Groups, compile, generations_digest, hash_of, is_lost};
+use super::{HostReports, parts};
 
 #[derive(Debug, Default)]
 pub struct Directories {
@@ -40,9 +41,8 @@ pub struct NetworkDirectory {
     pub rules_digest: u64,
     /// Part of `rules_digest`, so that an old report never confirms a change back to the rules that it is about.
     generations_digest: u64,
-    hosts_digest: u64,
-    /// Sum over the members.
-    members_digest: u64,
+    /// That of a block is the sum over its members.
+    pub(super) parts: PartDigests,
     members_by_host: BTreeMap<Name, u32>,
     /// Sources and targets. Either may run the guest next, and must have its policies and be known to its peers by then.
     migrating_hosts: BTreeSet<Name>,
@@ -136,7 +136,7 @@ impl Directories {
                 {
                     change.hosts = entry.update_hosts(view, is_encrypted.then_some(reports));
                 }
-                entry.digest = hash_of((entry.rules_digest, entry.hosts_digest, entry.members_digest));
+                entry.digest = entry.parts.sum();
                 joined.extend(came.into_iter().map(|host| (host, *uid)));
                 left.extend(went.into_iter().map(|host| (host, *uid)));
             }
@@ -247,8 +247,7 @@ impl NetworkDirectory {
             digest: 0,
             rules_digest: 0,
             generations_digest: 0,
-            hosts_digest: 0,
-            members_digest: 0,
+            parts: PartDigests::default(),
             members_by_host: BTreeMap::new(),
             migrating_hosts: BTreeSet::new(),
             groups: Groups::default(),
@@ -258,14 +257,17 @@ impl NetworkDirectory {
     /// Applies a change of rules and members. Returns the hosts that have become carriers, and those that no longer are.
     fn apply(&mut self, change: &DirectoryChange) -> [Vec<Name>; 2] {
         for (address, new) in &change.members {
+            let block = parts::block_of(*address);
+            let mut digest = self.parts.get(block);
             if let Some(old) = self.directory.members.get(address) {
-                self.members_digest = self.members_digest.wrapping_sub(hash_of((address, old)));
+                digest = digest.wrapping_sub(hash_of((address, old)));
                 self.members_by_host.entry(old.host.clone()).and_modify(|count| *count -= 1);
             }
             if let Some(new) = new {
-                self.members_digest = self.members_digest.wrapping_add(hash_of((address, new)));
+                digest = digest.wrapping_add(hash_of((address, new)));
                 *self.members_by_host.entry(new.host.clone()).or_default() += 1;
             }
+            self.parts.update([(block, digest)]);
         }
         self.members_by_host.retain(|_, count| *count > 0);
         self.directory.apply(change.clone());
@@ -273,6 +275,7 @@ impl NetworkDirectory {
         let carriers = self.members_by_host.keys().chain(announcers).chain(&self.migrating_hosts).cloned().collect();
         let earlier = std::mem::replace(&mut self.carriers, carriers);
         self.rules_digest = hash_of((&self.directory.rules, self.generations_digest));
+        self.parts.update([(parts::RULES, self.rules_digest)]);
         [self.carriers.difference(&earlier), earlier.difference(&self.carriers)].map(|hosts| hosts.cloned().collect())
     }
 
@@ -291,7 +294,7 @@ impl NetworkDirectory {
                 )
             })
             .collect();
-        self.hosts_digest = hash_of(&hosts);
+        self.parts.update([(parts::HOSTS, hash_of(&hosts))]);
         let earlier = std::mem::replace(&mut self.directory.hosts, hosts);
         (earlier != self.directory.hosts).then(|| self.directory.hosts.clone())
     }

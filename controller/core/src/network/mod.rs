@@ -10,6 +10,7 @@ mod compile;
 mod directories;
 mod needed;
 mod observe;
+mod parts;
 mod peers;
 mod serving;
 #[cfg(test)]
@@ -26,6 +27,7 @@ pub use announcers::endpoints_of;
 pub use directories::{Directories, NetworkDirectory};
 pub use needed::{NeededAddresses, ip_of};
 pub use observe::{AddressClaim, AnnouncementReport, HostReport};
+pub use parts::HeldDirectory;
 pub use peers::{PeersByHost, peers_by_host, sessions_of};
 pub use serving::{Serving, serving};
 pub use trace::{TraceStep, TraceTarget, trace};

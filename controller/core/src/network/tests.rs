@@ -559,6 +559,22 @@ fn balancer_says_why_it_serves_nothing() {
     assert_eq!(state(&leader), Serving::No("every endpoint fails the health check".into()));
 }
 
+#[test]
+fn host_gets_only_the_parts_that_differ() {
+    let mut leader = Leader::with_apps(["web", "db"]);
+    leader.settle();
+    let network = leader.directories.get(leader.network()).unwrap();
+    assert_eq!(network.change_from(&network.parts), Some(DirectoryChange::default()));
+    let mut held = network.parts.clone();
+    held.update([(1, 7)]);
+    let change = network.change_from(&held).unwrap();
+    assert!(change.members.iter().all(|(address, member)| address.octets()[..3] == [0, 0, 1] && member.is_none()));
+    held.update(network.parts_of(&change).0);
+    assert_eq!(held, network.parts);
+    held.update([(1, 7), (2, 7)]);
+    assert_eq!(network.change_from(&held), None, "the whole is shorter");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
@@ -567,6 +583,7 @@ proptest! {
         let mut leader = Leader::with_apps(["web"]);
         leader.settle();
         let mut on_host = leader.directory().clone();
+        let mut earlier = Vec::new();
         for (action, number, flag) in steps {
             let (world, vm, app) = (&mut leader.world, vm_uid(number.into()), if flag { "web" } else { "db" });
             let host = 1 + number % 3;
@@ -593,6 +610,13 @@ proptest! {
             let [fresh, kept] = [&fresh, &leader.directories].map(|all| all.get(leader.network()).unwrap());
             prop_assert_eq!(&on_host, &fresh.directory);
             prop_assert_eq!((kept.digest, &kept.carriers), (fresh.digest, &fresh.carriers));
+            earlier.push((kept.directory.clone(), kept.parts.clone()));
+            for (mut directory, mut parts) in earlier.iter().filter(|_| !on_host.members.is_empty()).cloned() {
+                let change = fresh.change_from(&parts).unwrap();
+                parts.update(fresh.parts_of(&change).0);
+                directory.apply(change);
+                prop_assert_eq!((&directory, &parts), (&fresh.directory, &fresh.parts));
+            }
         }
     }
 }

@@ -8,8 +8,10 @@ use std::sync::{Arc, Weak, mpsc};
 use std::time::Duration;
 
 use berth_control::leader::{DirectoryInbox, DirectoryLink, DirectoryMessage, NewStream};
-use berth_control::network::{AnnouncementReport, Directories, HostReport, HostReports, NetworkDirectory};
-use berth_model::network::{Directory, DirectoryChange, HostNic, NetworkObjectKind, NetworkObjectSpec};
+use berth_control::network::{
+    AnnouncementReport, Directories, HeldDirectory, HostReport, HostReports, NetworkDirectory,
+};
+use berth_model::network::{Directory, DirectoryChange, HostNic, NetworkObjectKind, NetworkObjectSpec, PartDigests};
 use berth_model::{Name, NetworkUid, VmUid};
 
 use super::network::SimConnectionId;
@@ -25,6 +27,7 @@ pub(crate) struct Update {
     network: NetworkUid,
     digest: u64,
     rules_digest: u64,
+    parts: PartDigests,
     is_whole: bool,
     change: DirectoryChange,
 }
@@ -35,7 +38,7 @@ pub(super) type StreamItem = Option<DirectoryMessage<Arc<Update>>>;
 /// A message from a host. The first one of a stream has the digests of its directories.
 #[derive(Debug)]
 pub(super) struct StreamReport {
-    digests: Option<BTreeMap<NetworkUid, u64>>,
+    digests: Option<BTreeMap<NetworkUid, HeldDirectory>>,
     report: HostReport,
 }
 
@@ -43,7 +46,7 @@ pub(super) struct StreamReport {
 #[derive(Debug)]
 pub(super) struct Programmed {
     directory: Directory,
-    digest: u64,
+    held: HeldDirectory,
     rules_digest: u64,
 }
 
@@ -95,7 +98,14 @@ impl DirectoryLink for Link {
 
     fn encode(uid: NetworkUid, network: &NetworkDirectory, change: &DirectoryChange, is_whole: bool) -> Arc<Update> {
         let NetworkDirectory { digest, rules_digest, .. } = *network;
-        Arc::new(Update { network: uid, digest, rules_digest, is_whole, change: change.clone() })
+        Arc::new(Update {
+            network: uid,
+            digest,
+            rules_digest,
+            parts: network.parts_of(change),
+            is_whole,
+            change: change.clone(),
+        })
     }
 
     fn size(update: &Arc<Update>) -> u64 {
@@ -115,7 +125,7 @@ impl DirectoryLink for Link {
 impl World {
     /// A host opens a stream on the connection of its session.
     pub(super) fn open_directory_stream(&mut self, host: usize, connection: SimConnectionId) {
-        let digests = self.hosts[host].directories.iter().map(|(uid, programmed)| (*uid, programmed.digest));
+        let digests = self.hosts[host].directories.iter().map(|(uid, programmed)| (*uid, programmed.held.clone()));
         let report = StreamReport { digests: Some(digests.collect()), report: self.directory_report(host) };
         self.send_directory_report(connection, report);
     }
@@ -142,9 +152,9 @@ impl World {
         else {
             return self.send_directories(connection, None);
         };
-        let stream = digests.map(|digests| {
+        let stream = digests.map(|held| {
             let queue = Stream { connection, outbox: outbox_sender.clone(), session: Arc::downgrade(&session.alive) };
-            NewStream { digests, queue }
+            NewStream { held, queue }
         });
         inbox.send((self.hosts[host].name.clone(), stream, report)).expect("the duty lives as long as its term");
         self.notify_leader_of_report(number);
@@ -178,20 +188,26 @@ impl World {
     }
 
     fn program(&mut self, host: usize, update: &Update) {
-        let &Update { network, digest, rules_digest, is_whole, ref change } = update;
+        let &Update { network, digest, rules_digest, ref parts, is_whole, ref change } = update;
         self.checker.count_event(EventGroup::Network, if is_whole { "whole directory" } else { "directory changed" });
         self.checker.record_event(format_args!("host {host} programs {update:?}"));
         let directories = &mut self.hosts[host].directories;
         let start = match &change.rules {
-            Some(rules) if is_whole => Some(Directory::new(rules.network.clone())),
-            _ => directories.remove(&network).map(|programmed| programmed.directory),
+            Some(rules) if is_whole => Some((Directory::new(rules.network.clone()), HeldDirectory::default())),
+            _ => directories.remove(&network).map(|programmed| (programmed.directory, programmed.held)),
         };
-        let Some(mut directory) = start else {
+        let Some((mut directory, mut held)) = start else {
             let details = format_args!("host {host} gets a change of {network}, whose directory it lacks");
             return self.checker.record_violation("hosts have the directories of the leader", details);
         };
         directory.apply(change.clone());
-        directories.insert(network, Programmed { directory, digest, rules_digest });
+        held.digest = digest;
+        held.parts.update(parts.0.clone());
+        if !held.has_all_parts() {
+            let details = format_args!("the parts that host {host} has of {network} lack its digest");
+            self.checker.record_violation("hosts have the directories of the leader", details);
+        }
+        directories.insert(network, Programmed { directory, held, rules_digest });
     }
 
     /// A running guest sends a packet through each of its NICs (invariant: No traffic before policies).
