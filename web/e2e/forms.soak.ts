@@ -6,6 +6,7 @@ import { afterAll, beforeAll, expect, test } from "vitest";
 import { ApplianceSchema } from "../src/gen/berth/v1/appliance_pb";
 import { FailoverService } from "../src/gen/berth/v1/failover_pb";
 import { GuestClusterService } from "../src/gen/berth/v1/guest_cluster_pb";
+import { ProjectService } from "../src/gen/berth/v1/project_pb";
 import { confirm, field } from "./support/actions";
 import { launch, logIn } from "./support/browser";
 import type { Cluster } from "./support/cluster";
@@ -179,4 +180,20 @@ test("the shutdown of the last form can be ended", async () => {
   await open("Start the guests");
   await page.getByText("The cluster keeps its guests down").waitFor({ state: "detached" });
   expect((await cluster.api.call(FailoverService.method.getShutdown, {})).isActive).toBe(false);
+});
+
+test("a long list has pages, and its search finds what is on others", async () => {
+  for (let number = 100; number <= 600; number++) {
+    await cluster.api.call(ProjectService.method.createProject, { name: `team-${number}` });
+  }
+  const last = page.getByRole("link", { name: "team-600" });
+  await visit(page, "/projects");
+  await page.getByText("500 on this page").waitFor();
+  await open("Next");
+  await last.waitFor();
+  await open("Previous");
+  await last.waitFor({ state: "detached" });
+  await page.getByLabel("Search projects").fill("TEAM-60");
+  await page.getByText("1 found").waitFor();
+  await last.waitFor();
 });

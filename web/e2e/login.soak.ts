@@ -94,4 +94,10 @@ test("a second window confirms, and groups get accounts", async () => {
   await signOn(await open("/"), "newcomer");
   await follow(page, "Accounts");
   await page.getByRole("row", { name: "newcomer viewer in default single sign-on" }).waitFor();
+
+  await follow(page, "Audit");
+  await button(page, "Retention…").click();
+  await field(page, "Days").fill("730");
+  await confirm(page, "Save");
+  expect(await cluster.berth("audit", "settings")).toContain("730d");
 });

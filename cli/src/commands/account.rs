@@ -93,7 +93,7 @@ fn print_deleted(session: &mut Session<'_>, sentence: &str) -> Result<ExitStatus
 }
 
 async fn list(mut session: Session<'_>, filter: SelectorArgs) -> Result<ExitStatus, Failure> {
-    let request = v1::ListAccountsRequest { consistency: session.consistency() };
+    let request = v1::ListAccountsRequest { consistency: session.consistency(), ..Default::default() };
     let call = |channel, request| async move { service_client(channel).list_accounts(request).await };
     let answer = session.client.call(&RequestKind::Read, request, call).await?;
     let mut views: Vec<_> = answer.accounts.into_iter().map(AccountView::from).collect();

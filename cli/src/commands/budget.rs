@@ -54,7 +54,11 @@ pub(super) async fn get(session: &mut Session<'_>, name: &str) -> Result<BudgetV
 
 async fn list(session: &mut Session<'_>, all_projects: bool) -> Result<(), Failure> {
     let project = if all_projects { String::new() } else { session.global.project.clone() };
-    let request = v1::ListDisruptionBudgetsRequest { consistency: session.consistency(), project: project.clone() };
+    let request = v1::ListDisruptionBudgetsRequest {
+        consistency: session.consistency(),
+        project: project.clone(),
+        ..Default::default()
+    };
     let answer = send!(session, &RequestKind::Read, service_client, list_disruption_budgets, request)?;
     if answer.budgets.is_empty() && session.global.output == Output::Table {
         let place = if all_projects { "any project".into() } else { format!("project {project}") };

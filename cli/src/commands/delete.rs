@@ -165,7 +165,7 @@ async fn request_deletion(session: &mut Session<'_>, entry: &DeletedObject) -> R
         };
     }
     match entry.kind {
-        Kind::Host | Kind::FailoverSettings | Kind::MigrationSettings | Kind::UpdateSettings => {
+        Kind::Host | Kind::FailoverSettings | Kind::MigrationSettings | Kind::UpdateSettings | Kind::AuditSettings => {
             unreachable!("permanent kinds are left out")
         }
         Kind::Receiver => receiver::delete(session, name).await,

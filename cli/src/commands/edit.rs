@@ -93,7 +93,7 @@ async fn fetch_manifest(session: &mut Session<'_>, kind: EditableKind, name: &st
             serde_json::to_value(ProjectView::from(require_field(answer.project, "project")?))
         }
         EditableKind::Account => {
-            let request = v1::ListAccountsRequest { consistency };
+            let request = v1::ListAccountsRequest { consistency, ..Default::default() };
             let call = |channel, request| async move { account::service_client(channel).list_accounts(request).await };
             let answer = session.client.call(&RequestKind::Read, request, call).await?;
             let mut accounts = answer.accounts.into_iter().map(AccountView::from);

@@ -52,7 +52,7 @@ fn write_options(object: ObjectArgs) -> (String, WriteOptions) {
 }
 
 async fn list(mut session: Session<'_>, filter: SelectorArgs) -> Result<ExitStatus, Failure> {
-    let request = v1::ListProjectsRequest { consistency: session.consistency() };
+    let request = v1::ListProjectsRequest { consistency: session.consistency(), ..Default::default() };
     let answer = session
         .client
         .call(&RequestKind::Read, request, |channel, request| async move {

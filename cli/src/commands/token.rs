@@ -173,7 +173,7 @@ fn describe_duration(span: Duration) -> String {
 pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStatus, Failure> {
     match verb {
         Verb::List => {
-            let query = v1::ListTokensRequest { consistency: session.consistency() };
+            let query = v1::ListTokensRequest { consistency: session.consistency(), ..Default::default() };
             let call = |channel, query| async move { service_client(channel).list_tokens(query).await };
             let answer = session.client.call(&RequestKind::Read, query, call).await?;
             let tokens = answer.tokens.into_iter().map(TokenView::from).collect();

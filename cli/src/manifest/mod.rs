@@ -147,6 +147,7 @@ kinds! {
     ExternalAddress ExternalAddressList ExternalAddressManifest,
     GuestCluster GuestClusterList GuestClusterManifest,
     // Last, because they can start a rollout.
+    AuditSettings AuditSettingsList settings::AuditManifest,
     UpdateSettings UpdateSettingsList settings::UpdateManifest,
 }
 
@@ -174,6 +175,7 @@ impl Kind {
             | Self::FailoverSettings
             | Self::MigrationSettings
             | Self::UpdateSettings
+            | Self::AuditSettings
             | Self::Pool
             | Self::StorageClass
             | Self::MigrationPolicy
@@ -184,7 +186,10 @@ impl Kind {
 
     /// Whether manifests only change its objects, and neither create nor delete them.
     pub(crate) const fn is_permanent(self) -> bool {
-        matches!(self, Self::Host | Self::FailoverSettings | Self::MigrationSettings | Self::UpdateSettings)
+        matches!(
+            self,
+            Self::Host | Self::FailoverSettings | Self::MigrationSettings | Self::UpdateSettings | Self::AuditSettings
+        )
     }
 
     /// Whether its objects have a content that an export cannot bring back.
@@ -423,6 +428,7 @@ pub(crate) fn parse(source: &str, text: &str) -> Result<Vec<Object>, Failure> {
             | Object::FailoverSettings(_)
             | Object::MigrationSettings(_)
             | Object::UpdateSettings(_)
+            | Object::AuditSettings(_)
                 if name.as_str() != SETTINGS_NAME =>
             {
                 "a cluster has only one, with the name \"cluster\""

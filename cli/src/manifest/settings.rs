@@ -1,7 +1,7 @@
 //! Manifests of hosts and of the cluster's settings. The fields have the names that the JSON of their commands has.
 
 use berth_proto::v1;
-use berth_view::spec::MigrationOptions;
+use berth_view::spec::{Interval, MigrationOptions};
 use berth_view::{HostView, keywords};
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +26,9 @@ manifests! {
     }
     UpdateManifest {
         spec: UpdateSpec,
+    }
+    AuditManifest {
+        spec: AuditSpec,
     }
     ReceiverManifest {
         spec: ReceiverSpec,
@@ -95,6 +98,12 @@ partial_specs! {
         machine_timeout_ms: u64,
         renew_vms: bool,
     }
+}
+
+#[derive(Serialize, Deserialize, Debug)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AuditSpec {
+    pub(crate) retention: Interval,
 }
 
 /// Without any value, the host has no BMC.

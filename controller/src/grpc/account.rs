@@ -12,7 +12,7 @@ use berth_proto::v1;
 use berth_proto::v1::account_service_server::AccountService;
 use tonic::{Request, Response, Status};
 
-use super::{ServiceContext, caller, error};
+use super::{ServiceContext, caller, error, page};
 
 pub(super) struct Service(pub(super) ServiceContext);
 
@@ -50,10 +50,16 @@ impl AccountService for Service {
         &self,
         request: Request<v1::ListAccountsRequest>,
     ) -> Result<Response<v1::ListAccountsResponse>, Status> {
-        let (reader, _) = caller::parse_read_request(&self.0, request).await?;
+        let (reader, request) = caller::parse_read_request(&self.0, request).await?;
+        let page = page::OptionalPage::parse(request.page_size, &request.page_token, &request.text)?;
         let view = reader.authorise_any_role().map_err(error::status)?;
-        let accounts = view.accounts.values().filter_map(|account| visible_account(&reader, account)).collect();
-        Ok(Response::new(v1::ListAccountsResponse { accounts, revision: view.revision.0 }))
+        let visible =
+            view.accounts.values().filter_map(|account| Some((&account.meta, visible_account(&reader, account)?)));
+        let (accounts, next_page_token) = page.take(visible.filter(|(meta, account)| {
+            let names = account.grants.iter().flat_map(|grant| [&grant.role, &grant.project]);
+            page.wants(meta, &names.filter_map(|name| name.parse().ok()).collect::<Vec<_>>())
+        }));
+        Ok(Response::new(v1::ListAccountsResponse { accounts, next_page_token, revision: view.revision.0 }))
     }
 
     async fn create_account(

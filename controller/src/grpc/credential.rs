@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 
 use super::auth::ConnectionInfo;
 use super::certificate::issue_error_status;
-use super::{ServiceContext, caller, error};
+use super::{ServiceContext, caller, error, page};
 use crate::authority::{self, OutdatedPeer};
 
 pub(super) struct Service(pub(super) ServiceContext);
@@ -56,14 +56,23 @@ impl CredentialService for Service {
         &self,
         request: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
-        let (reader, _) = caller::parse_read_request(&self.0, request).await?;
+        let (reader, request) = caller::parse_read_request(&self.0, request).await?;
+        let page = page::OptionalPage::parse(request.page_size, &request.page_token, &request.text)?;
         let view = reader.authorise_any_role().map_err(error::status)?;
         let visible = view
             .tokens
             .values()
             .filter(|token| !token.purpose.is_for_web() && credentials::may_read_token(&reader, &token.purpose));
-        let tokens = visible.map(|token| token_to_wire(token)).collect();
-        Ok(Response::new(v1::ListTokensResponse { tokens, revision: view.revision.0 }))
+        let visible = visible.map(|token| (&token.meta, token_to_wire(token)));
+        let (tokens, next_page_token) = page.take(visible.filter(|(meta, token)| {
+            let holder = token.purpose.as_ref().and_then(|purpose| match purpose {
+                v1::token::Purpose::Account(name) | v1::token::Purpose::Join(v1::IdentityRef { name, .. }) => {
+                    name.parse().ok()
+                }
+            });
+            page.wants(meta, holder.as_slice())
+        }));
+        Ok(Response::new(v1::ListTokensResponse { tokens, next_page_token, revision: view.revision.0 }))
     }
 
     async fn create_token(

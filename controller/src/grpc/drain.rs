@@ -117,12 +117,14 @@ impl DrainService for Service {
         &self,
         request: Request<v1::ListDrainsRequest>,
     ) -> Result<Response<v1::ListDrainsResponse>, Status> {
-        let (reader, _) = caller::parse_read_request(&self.0, request).await?;
+        let (reader, request) = caller::parse_read_request(&self.0, request).await?;
+        let page = page::OptionalPage::parse(request.page_size, &request.page_token, &request.text)?;
         let view = reader.authorise_cluster_wide(Right::HostRead).map_err(error::status)?;
         let mut drains: Vec<&Arc<Drain>> = view.drains.values().collect();
+        drains.retain(|drain| (!request.running || drain.state == DrainState::Running) && page.wants(&drain.meta, &[]));
         drains.sort_by_key(|drain| &drain.meta.name);
-        let drains = drains.into_iter().map(|drain| to_wire(view, drain)).collect();
-        Ok(Response::new(v1::ListDrainsResponse { drains, revision: view.revision.0 }))
+        let (drains, next_page_token) = page.take(drains.into_iter().map(|drain| (&drain.meta, to_wire(view, drain))));
+        Ok(Response::new(v1::ListDrainsResponse { drains, next_page_token, revision: view.revision.0 }))
     }
 
     async fn cancel_drain(
@@ -162,15 +164,18 @@ impl DrainService for Service {
         request: Request<v1::ListDisruptionBudgetsRequest>,
     ) -> Result<Response<v1::ListDisruptionBudgetsResponse>, Status> {
         let (reader, request) = caller::parse_read_request(&self.0, request).await?;
+        let page = page::OptionalPage::parse(request.page_size, &request.page_token, &request.text)?;
         let project = page::parse_project(&request.project)?;
         let (view, projects) = reader.authorise_list(Right::VmRead, project.as_ref()).map_err(error::status)?;
         let visible = view.budgets_in(project.as_ref()).filter(|budget| projects.contains(&budget.meta.project));
         let (visible, view): (Vec<_>, _) = (visible.cloned().collect(), Arc::clone(view));
-        // Each status visits all VMs of a project.
+        // Each status visits all VMs of its budget.
         let list = move || {
             let mut tally = BudgetTally::new(&view);
-            let budgets = visible.iter().map(|budget| with_status(&mut tally, budget)).collect();
-            v1::ListDisruptionBudgetsResponse { budgets, revision: view.revision.0 }
+            let wanted = visible.iter().filter(|budget| page.wants(&budget.meta, &[]));
+            let (budgets, next_page_token) =
+                page.take(wanted.map(|budget| (&budget.meta, with_status(&mut tally, budget))));
+            v1::ListDisruptionBudgetsResponse { budgets, next_page_token, revision: view.revision.0 }
         };
         Ok(Response::new(placement::run_blocking(list).await?))
     }

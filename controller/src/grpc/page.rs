@@ -1,11 +1,12 @@
 //! Pages of lists.
 
 use berth_control::admit;
+use berth_control::browse::SearchText;
 use berth_model::{Meta, Name};
 use prost::Message;
 use tonic::Status;
 
-use super::error;
+use super::{error, vm_wire};
 
 /// Default and maximum number of objects in one page.
 const MAX_PAGE_SIZE: u32 = 500;
@@ -67,6 +68,38 @@ pub(super) fn take_weighed<T>(
     (page, String::new())
 }
 
+/// A request for a list that is whole unless it names a size, because clients of release 0.3 know no pages of it.
+pub(super) struct OptionalPage {
+    size: u32,
+    after: Option<(Name, Name)>,
+    text: SearchText,
+}
+
+impl OptionalPage {
+    pub(super) fn parse(size: u32, token: &str, text: &str) -> Result<Self, Status> {
+        Ok(Self {
+            size,
+            after: vm_wire::parse_page_token(token)?,
+            text: SearchText::parse(text).map_err(error::status)?,
+        })
+    }
+
+    /// `more` has further names by which the object is found. The caller must be allowed to see them.
+    pub(super) fn wants(&self, meta: &Meta, more: &[Name]) -> bool {
+        self.after.as_ref().is_none_or(|(project, name)| (&meta.project, &meta.name) > (project, name))
+            && self.text.finds(&meta.project, &meta.name, &meta.labels, more)
+    }
+
+    /// The objects must be sorted by project and name.
+    pub(super) fn take<'a, M: Message>(&self, wanted: impl Iterator<Item = (&'a Meta, M)>) -> (Vec<M>, String) {
+        let (page, next) = match self.size {
+            0 => (wanted.collect(), String::new()),
+            size => take_weighed(wanted, size, |(meta, _)| token_of(meta), |(_, message)| message.encoded_len()),
+        };
+        (page.into_iter().map(|(_, message)| message).collect(), next)
+    }
+}
+
 /// The token of a list that is sorted by project and name.
 pub(super) fn token_of(meta: &Meta) -> String {
     format!("{}/{}", meta.project, meta.name)
@@ -102,5 +135,20 @@ mod tests {
             }
             assert!(pages >= 3 && found.into_iter().eq((1..50_000).filter(|item| item % every == 0)), "{every}");
         }
+    }
+
+    #[test]
+    fn optional_pages_are_whole_without_a_size() {
+        use berth_model::testing::{NOW, name, vm_uid};
+
+        let meta = |number| Meta::new(name("shop"), name(&format!("n{number:03}")), vm_uid(number).0, NOW);
+        let all: Vec<_> = (0..600).map(meta).collect();
+        let list = |size, token: &str, text| {
+            let page = OptionalPage::parse(size, token, text).unwrap();
+            page.take(all.iter().filter(|meta| page.wants(meta, &[])).map(|meta| (meta, meta.name.to_string())))
+        };
+        assert_eq!(list(0, "", "").0.len(), 600);
+        let (first, token) = list(9, "", "N59");
+        assert_eq!((first.len(), list(9, &token, "N59")), (9, (vec!["n599".to_owned()], String::new())));
     }
 }

@@ -11,7 +11,7 @@ use berth_state::{Cluster, LabelChanges};
 use tonic::{Request, Response, Status};
 
 use super::vm_wire::protection_request;
-use super::{ServiceContext, caller, error};
+use super::{ServiceContext, caller, error, page};
 
 pub(super) struct Service(pub(super) ServiceContext);
 
@@ -32,11 +32,15 @@ impl ProjectService for Service {
         &self,
         request: Request<v1::ListProjectsRequest>,
     ) -> Result<Response<v1::ListProjectsResponse>, Status> {
-        let (reader, _) = caller::parse_read_request(&self.0, request).await?;
+        let (reader, request) = caller::parse_read_request(&self.0, request).await?;
+        let page = page::OptionalPage::parse(request.page_size, &request.page_token, &request.text)?;
         let (view, projects) = reader.authorise_list(Right::ProjectRead, None).map_err(error::status)?;
-        let projects = view.projects.values().filter(|stored| projects.contains(&stored.meta.name));
-        let projects = projects.map(|stored| to_wire(view, stored)).collect();
-        Ok(Response::new(v1::ListProjectsResponse { projects, revision: view.revision.0 }))
+        let projects = view
+            .projects
+            .values()
+            .filter(|stored| projects.contains(&stored.meta.name) && page.wants(&stored.meta, &[]));
+        let (projects, next_page_token) = page.take(projects.map(|stored| (&stored.meta, to_wire(view, stored))));
+        Ok(Response::new(v1::ListProjectsResponse { projects, next_page_token, revision: view.revision.0 }))
     }
 
     async fn get_project(

@@ -59,6 +59,11 @@ impl Collector for ClusterCollector {
         let wait = longest_wait.0 / 1000;
         let gauges = [
             ("berth_host_sessions", "Hosts that have a session with this member", sessions),
+            (
+                "berth_audit_used_percent",
+                "Used space of the audit log",
+                self.0.applied_state().audit_used_percent().into(),
+            ),
             ("berth_hosts_overbooked", "Hosts that report less capacity than is booked on them", overbooked),
             (
                 "berth_orphans",

@@ -352,6 +352,7 @@ pub(super) fn apply_object<'a>(
         Object::FailoverSettings(manifest) => Box::pin(settings::apply_failover(session, options, *manifest)),
         Object::MigrationSettings(manifest) => Box::pin(settings::apply_migration(session, options, *manifest)),
         Object::UpdateSettings(manifest) => Box::pin(settings::apply_updates(session, options, *manifest)),
+        Object::AuditSettings(manifest) => Box::pin(settings::apply_audit(session, options, *manifest)),
         Object::Receiver(manifest) => Box::pin(settings::apply_receiver(session, options, *manifest)),
         Object::SingleSignOn(manifest) => Box::pin(settings::apply_single_sign_on(session, options, *manifest)),
         Object::Pool(manifest) => Box::pin(storage::apply_pool(session, options, *manifest)),

@@ -144,7 +144,7 @@ pub(super) async fn apply_account(
     manifest: AccountManifest,
 ) -> Result<Change, Failure> {
     let (name, roles) = (manifest.metadata.name.to_string(), manifest.roles);
-    let request = v1::ListAccountsRequest { consistency: session.consistency() };
+    let request = v1::ListAccountsRequest { consistency: session.consistency(), ..Default::default() };
     let accounts = send!(session, &RequestKind::Read, account::service_client, list_accounts, request)?.accounts;
     let current = accounts.into_iter().map(AccountView::from).find(|account| account.metadata.name == name);
     let (write, request_kind) = plain_write(None, "berth account list".into());

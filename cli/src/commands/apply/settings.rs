@@ -1,7 +1,10 @@
 //! Changes the settings of the cluster, its receivers and its identity provider.
 
+use berth_model::Millis;
+use berth_model::settings::Settings;
 use berth_model::update::MaintenanceWindow;
 use berth_proto::v1;
+use berth_view::spec::Interval;
 use serde::Serialize;
 use serde_json::json;
 
@@ -15,8 +18,8 @@ use crate::commands::request::plain_write;
 use crate::commands::{Session, failover, identity_provider, migration, receiver, require_field, update};
 use crate::failure::Failure;
 use crate::manifest::settings::{
-    FailoverManifest, FailoverMode, FailoverSpec, MigrationManifest, MigrationSpec, ReceiverManifest,
-    SingleSignOnManifest, UpdateManifest, UpdateSpec,
+    AuditManifest, AuditSpec, FailoverManifest, FailoverMode, FailoverSpec, MigrationManifest, MigrationSpec,
+    ReceiverManifest, SingleSignOnManifest, UpdateManifest, UpdateSpec,
 };
 
 pub(super) async fn apply_failover(
@@ -124,6 +127,25 @@ pub(super) async fn apply_updates(
     let request = v1::ConfigureUpdatesRequest { write, settings: Some(spec.into()) };
     unchecked_change!(session, options, &kind, update::service_client, configure_updates, request)?;
     Ok(Change::Updated(changes))
+}
+
+pub(super) async fn apply_audit(
+    session: &mut Session<'_>,
+    options: &mut Options,
+    AuditManifest { metadata, spec, .. }: AuditManifest,
+) -> Result<Change, Failure> {
+    plain_name("AuditSettings", &metadata)?;
+    if !Settings::AUDIT_RETENTIONS.contains(&Millis(spec.retention.0)) {
+        return Err(invalid("AuditSettings", &metadata, "spec.retention must be from 30d to 3660d"));
+    }
+    let current = AuditSpec { retention: Interval(receiver::settings(session).await?.audit_retention_ms) };
+    if spec.retention == current.retention {
+        return Ok(Change::Unchanged);
+    }
+    let (write, kind) = plain_write(None, "berth audit settings".into());
+    let request = v1::ConfigureAuditRequest { write, retention_ms: spec.retention.0, confirmation: String::new() };
+    unchecked_change!(session, options, &kind, receiver::service_client, configure_audit, request)?;
+    Ok(Change::Updated(set_fields(&spec, &current)))
 }
 
 pub(super) async fn apply_receiver(

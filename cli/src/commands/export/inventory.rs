@@ -8,6 +8,7 @@ use berth_model::image::Image;
 use berth_proto::v1;
 use berth_proto::v1::manifest_service_client::ManifestServiceClient;
 use berth_view::network_object::NetworkObjectView;
+use berth_view::spec::Interval;
 use berth_view::{
     AccountView, BudgetView, GuestClusterView, ImageView, InstanceTypeView, MigrationPolicyView, NetworkView, PoolView,
     PreferenceView, ProjectView, RoleView, SecretView,
@@ -24,7 +25,7 @@ use crate::commands::{
     project, receiver, secret, storageclass, update, vm, volume,
 };
 use crate::failure::Failure;
-use crate::manifest::settings::{FailoverSpec, HostSpec, MigrationSpec, UpdateSpec};
+use crate::manifest::settings::{AuditSpec, FailoverSpec, HostSpec, MigrationSpec, UpdateSpec};
 use crate::manifest::{Kind, SETTINGS_NAME, document};
 
 pub(in crate::commands) struct Found {
@@ -143,9 +144,13 @@ async fn list(session: &mut Session<'_>, kind: Kind, project: String) -> Result<
         ($($arguments:tt)*) => { values(list_all!(session, $($arguments)*)) };
     }
     Ok(match kind {
-        Kind::Project => all!(project::service_client, list_projects, ListProjectsRequest {}, projects as ProjectView),
+        Kind::Project => {
+            all!(project::service_client, list_projects, ListProjectsRequest {}, pages of projects as ProjectView)
+        }
         Kind::Role => all!(account::service_client, list_roles, ListRolesRequest {}, roles as RoleView),
-        Kind::Account => all!(account::service_client, list_accounts, ListAccountsRequest {}, accounts as AccountView),
+        Kind::Account => {
+            all!(account::service_client, list_accounts, ListAccountsRequest {}, pages of accounts as AccountView)
+        }
         Kind::InstanceType => all!(
             instancetype::service_client,
             list_instance_types,
@@ -179,7 +184,7 @@ async fn list(session: &mut Session<'_>, kind: Kind, project: String) -> Result<
             host::drain::service_client,
             list_disruption_budgets,
             ListDisruptionBudgetsRequest { project },
-            budgets as BudgetView
+            pages of budgets as BudgetView
         ),
         Kind::GuestCluster => all!(kube::service_client, list_guest_clusters, ListGuestClustersRequest { project },
             pages of clusters as GuestClusterView),
@@ -192,6 +197,10 @@ async fn list(session: &mut Session<'_>, kind: Kind, project: String) -> Result<
         }
         Kind::UpdateSettings => settings(kind, update::get(session).await?.settings.map(UpdateSpec::from)),
         Kind::Receiver => receiver::settings(session).await?.receivers.iter().map(receiver::view).collect(),
+        Kind::AuditSettings => {
+            let retention = Interval(receiver::settings(session).await?.audit_retention_ms);
+            settings(kind, Some(AuditSpec { retention }))
+        }
         Kind::SingleSignOn => {
             settings(kind, receiver::settings(session).await?.single_sign_on.map(SingleSignOnSpec::from))
         }

@@ -87,7 +87,7 @@ pub(super) async fn get(session: &mut Session<'_>, host: &str) -> Result<Option<
 
 /// The last drains of all hosts; none if the controller is too old.
 pub(super) async fn fetch_all(session: &mut Session<'_>) -> Result<Vec<DrainView>, Failure> {
-    let request = v1::ListDrainsRequest { consistency: session.consistency() };
+    let request = v1::ListDrainsRequest { consistency: session.consistency(), ..Default::default() };
     let answer = none_if_rejected(send!(session, &RequestKind::Read, service_client, list_drains, request))?;
     Ok(answer.unwrap_or_default().drains.into_iter().map(DrainView::from).collect())
 }

@@ -14,6 +14,7 @@ Receiver, metadata: {name: hook}, spec: {url: "http://LOCAL/hook", secret: login
 Host, metadata: {name: h1, labels: {a: b}}, spec: {rack: r1, groups: [y, x], taints: ["t=1:PreferNoSchedule"], bmc: {url: "https://LOCAL", secret: login}}
 FailoverSettings, metadata: {name: cluster}, spec: {mode: off, leaseMs: 40000, reserve: 0}
 MigrationSettings, metadata: {name: cluster}, spec: {maxPerHost: 3, defaults: {streams: 2}}
+AuditSettings, metadata: {name: cluster}, spec: {retention: 730d}
 UpdateSettings, metadata: {name: cluster}, spec: {window: sun 1:00-2:00 Europe/Berlin}
 StorageClass, metadata: {name: slow}, spec: {pool: local, iopsLimit: 100}
 Network, metadata: {name: lan, project: shop}, spec: {v4: 10.77.0.0/24}

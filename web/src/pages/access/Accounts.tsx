@@ -1,7 +1,7 @@
 import { Users } from "lucide-react";
 import type { ReactNode } from "react";
 
-import { useCan, useProjects, useRead, useSession, writeTo } from "@/api";
+import { useCan, useProjects, useSession, writeTo } from "@/api";
 import { type Account, AccountService } from "@/gen/berth/v1/account_pb";
 import { CredentialService, IdentityRole } from "@/gen/berth/v1/credential_pb";
 import { plural } from "@/lib/format";
@@ -12,6 +12,7 @@ import { ConfirmedForm } from "../login/ConfirmedForm";
 import { ChangeForm, type Closable, ConfirmChange, useOpener } from "../shared/Change";
 import { NameField, Repeated } from "../shared/fields";
 import { CREATED, Listing, nameColumn, textColumn } from "../shared/Listing";
+import { usePages } from "../shared/paging";
 import * as read from "../shared/read";
 import { DAY_SECONDS, JOIN_SPANS, ShownOnce, useNewToken } from "./credentials";
 import { type Grant, GrantFields, grantText, rolesOf } from "./grants";
@@ -165,13 +166,12 @@ function DeleteAccount({ account, onClose }: Closable & { account: Account }) {
 
 export function Accounts({ create }: { create: ReactNode }) {
   const [can, opener] = [useCan(), useOpener()];
-  const query = useRead(AccountService.method.listAccounts, {});
+  const pages = usePages(AccountService.method.listAccounts, {}, (page) => page.accounts);
   const mayChange = can("account.update", "");
   return (
     <Listing
       label="Accounts"
-      query={{ ...query, data: query.data?.accounts }}
-      keywords={rolesOf}
+      {...pages}
       columns={[
         nameColumn(),
         textColumn("Roles", rolesOf, { grow: 3 }),

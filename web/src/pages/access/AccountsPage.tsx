@@ -14,7 +14,7 @@ import { CreateToken, Tokens } from "./Tokens";
 export default function AccountsPage() {
   const { tab } = useParams();
   const [can, opener] = [useCan(), useOpener()];
-  const isFirst = useRead(AccountService.method.listAccounts, {}).data?.accounts.length === 0;
+  const isFirst = useRead(AccountService.method.listAccounts, { pageSize: 1 }).data?.accounts.length === 0;
   const mayChange = can("account.update", "");
   const button = (noun: string, onClick: () => void) => (
     <Button variant="primary" icon={Plus} onClick={onClick}>

@@ -1,12 +1,13 @@
 import { Plus } from "lucide-react";
 
-import { useCan, useRead } from "@/api";
+import { useCan } from "@/api";
 import { type Project, ProjectService } from "@/gen/berth/v1/project_pb";
 import { path } from "@/lib/paths";
 import { Button, type Column, Labels, Page } from "@/ui";
 
 import { useOpener } from "../shared/Change";
 import { Listing, nameColumn } from "../shared/Listing";
+import { usePages } from "../shared/paging";
 import { CreateProject, useProjectActions } from "./projectDialogs";
 import { RESOURCES, Use } from "./quota";
 
@@ -22,7 +23,7 @@ const USES = RESOURCES.filter(({ key }) => ["vms", "cpus", "memory", "storage"].
 
 export default function ProjectsPage() {
   const [can, opener] = [useCan(), useOpener()];
-  const query = useRead(ProjectService.method.listProjects, {});
+  const pages = usePages(ProjectService.method.listProjects, {}, (page) => page.projects);
   return (
     <Page
       fill
@@ -38,7 +39,7 @@ export default function ProjectsPage() {
     >
       <Listing
         label="Projects"
-        query={{ ...query, data: query.data?.projects }}
+        {...pages}
         columns={[
           nameColumn((project: Project) => path("projects", project.meta?.name)),
           ...USES,

@@ -10,6 +10,7 @@ import { ConfirmedForm } from "../login/ConfirmedForm";
 import { type Closable, ConfirmChange, useOpener } from "../shared/Change";
 import { named, NameField, namesOf } from "../shared/fields";
 import { CREATED, Listing, nameColumn, textColumn, timeColumn } from "../shared/Listing";
+import { usePages } from "../shared/paging";
 import { DAY_SECONDS, ShownOnce, useNewToken } from "./credentials";
 
 const SPANS = [1, 7, 30, 90, 365].map((days) => ({ value: days * DAY_SECONDS, label: plural(days, "day") }));
@@ -77,12 +78,11 @@ function Revoke({ token: { meta }, onClose }: Closable & { token: Token }) {
 
 export function Tokens() {
   const [can, opener, { account }] = [useCan(), useOpener(), useSession()];
-  const query = useRead(CredentialService.method.listTokens, {});
+  const pages = usePages(CredentialService.method.listTokens, {}, (page) => page.tokens);
   return (
     <Listing
       label="Tokens"
-      query={{ ...query, data: query.data?.tokens }}
-      keywords={purposeOf}
+      {...pages}
       columns={[
         nameColumn(),
         textColumn("Purpose", purposeOf, { grow: 2 }),

@@ -4,7 +4,7 @@ import { AccountService } from "@/gen/berth/v1/account_pb";
 /** The caller's account, which does not exist in a cluster without accounts. */
 export function useOwnAccount() {
   const name = useSession().account;
-  const query = useRead(AccountService.method.listAccounts, {});
+  const query = useRead(AccountService.method.listAccounts, { text: name });
   const account = query.data?.accounts.find(({ meta }) => meta?.name === name);
   return { name, query, account, logins: account?.logins };
 }

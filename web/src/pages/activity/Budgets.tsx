@@ -1,6 +1,6 @@
 import { Gauge, Plus } from "lucide-react";
 
-import { useCan, useProject, useRead, writeTo } from "@/api";
+import { useCan, useProject, writeTo } from "@/api";
 import { type DisruptionBudget, DrainService } from "@/gen/berth/v1/drain_pb";
 import { Operator } from "@/gen/berth/v1/rules_pb";
 import { Badge, Button, Empty, FieldRow, SelectField, TextField, useFields } from "@/ui";
@@ -8,6 +8,7 @@ import { Badge, Button, Empty, FieldRow, SelectField, TextField, useFields } fro
 import { ChangeForm, type Closable, ConfirmChange, useOpener } from "../shared/Change";
 import { LabelsField, NameField, ProjectField, useFirstProject } from "../shared/fields";
 import { Listing, nameColumn, textColumn, useProjectColumn } from "../shared/Listing";
+import { usePages } from "../shared/paging";
 import * as read from "../shared/read";
 import { selectorText } from "../shared/selector";
 
@@ -115,11 +116,13 @@ export function NewBudgetButton() {
 
 export function Budgets() {
   const [can, opener, projectColumn] = [useCan(), useOpener(), useProjectColumn()];
-  const query = useRead(DrainService.method.listDisruptionBudgets, { project: useProject() }, { everyMs: 10_000 });
+  const pages = usePages(DrainService.method.listDisruptionBudgets, { project: useProject() }, (page) => page.budgets, {
+    everyMs: 10_000,
+  });
   return (
     <Listing
       label="Budgets"
-      query={{ ...query, data: query.data?.budgets }}
+      {...pages}
       columns={[
         nameColumn(),
         projectColumn,

@@ -27,7 +27,7 @@ export default function TasksPanel({ onClose }: Closable) {
   const migrations = useReadAll(MigrationService.method.listMigrations, input("vm.read"), (page) =>
     page.migrations.filter(isRunning),
   );
-  const drains = useRead(DrainService.method.listDrains, can("host.read", "") ? {} : undefined);
+  const drains = useRead(DrainService.method.listDrains, can("host.read", "") ? { running: true } : undefined);
   const tasks = [
     ...(drains.data?.drains ?? [])
       .filter(({ state }) => state === DrainState.RUNNING)

@@ -28,5 +28,6 @@ export const ALL_KINDS = [
   "Role",
   "SingleSignOn",
   "StorageClass",
+  "AuditSettings",
   "UpdateSettings",
 ].toSorted();

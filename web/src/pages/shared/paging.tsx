@@ -8,6 +8,8 @@ import { useSettled } from "@/lib/hooks";
 import { Button, useSearchParam } from "@/ui";
 
 const TYPING_MS = 250;
+/** The most that a controller sends. */
+const PAGE_SIZE = 500;
 
 /** The properties for a `Listing`. There are no buttons while one page has all. */
 export function usePages<I extends DescMessage, O extends DescMessage, T>(
@@ -21,7 +23,7 @@ export function usePages<I extends DescMessage, O extends DescMessage, T>(
   const list = JSON.stringify([input, text]);
   const [place, setPlace] = useState({ list, tokens: [] as string[] });
   const tokens = place.list === list ? place.tokens : [];
-  const request = { ...input, text, pageToken: tokens.at(-1) ?? "" };
+  const request = { ...input, text, pageSize: PAGE_SIZE, pageToken: tokens.at(-1) ?? "" };
   const { data, error, refetch, isPlaceholderData } = useReadPage(method, request, itemsOf, {
     keepPrevious: true,
     forget: true,
