@@ -5,11 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use berth_model::host::Liveness;
 use berth_model::storage::{BackupFacts, Job, JobAction};
 use berth_model::vm::Vm;
 use berth_model::{HostUid, Millis, Name, Timestamp, Uid, VmUid};
 use berth_state::claims::Operation;
-use berth_state::storage::{BackupCommand, NewObject, PackedSnapshot, SnapshotSource, SnapshotsByVolume};
+use berth_state::storage::{
+    BackupCommand, NewObject, PackedSnapshot, SnapshotSource, SnapshotsByVolume, StorageCommand,
+};
 use berth_state::table::{Subset, Table, uncounted};
 use berth_state::{Body, Cluster};
 
@@ -75,7 +78,7 @@ impl Scheduler {
             yielded,
             busy_hosts: backing_up.filter_map(|job| job.host).collect(),
             in_use: view.running_jobs().filter_map(|job| Some(view.snapshot_of_job(job)?.uid)).collect(),
-            commands: Vec::new(),
+            commands: cancel_stranded_verifications(view),
         };
         for (pool, name, schedule) in all_schedules(view) {
             if pool.backups.is_being_read || pool.is_withheld() || hosts_of(view, pool).next().is_none() {
@@ -218,6 +221,19 @@ impl Round<'_> {
         self.attempts.entry(key).or_insert(until);
         is_allowed
     }
+}
+
+/// On a lost host, they would keep their backups from expiring, and from being verified elsewhere.
+fn cancel_stranded_verifications(view: &Cluster) -> Vec<Body> {
+    let is_stranded = |job: &Job| {
+        job.action == JobAction::Verify
+            && job.host.and_then(|host| view.hosts.get(&host)).is_some_and(|host| host.liveness == Liveness::Lost)
+            && view.snapshot_of_job(job).is_some_and(|backup| backup.schedule().is_some())
+    };
+    view.running_jobs()
+        .filter(|job| is_stranded(job))
+        .map(|job| StorageCommand::CancelJob { job: job.meta.uid }.into())
+        .collect()
 }
 
 /// The name of a scheduled backup, such as `web-1-20260304-0200-k3f9`.

@@ -371,6 +371,22 @@ fn verification_gives_way_to_the_deletion_of_its_backup() {
 }
 
 #[test]
+fn verification_on_a_lost_host_is_cancelled() {
+    let schedule = BackupSchedule { verify_every: Some(BackupSchedule::DAY), ..daily_schedule() };
+    let mut world = world_with_schedule(schedule, &[1]);
+    look(&mut world);
+    world.finish_jobs(true);
+    look(&mut world);
+    let host = world.cluster.running_jobs().next().unwrap().host.unwrap();
+    for (liveness, jobs) in [(Liveness::Suspect, 1), (Liveness::Lost, 0)] {
+        world.set_liveness(host, liveness);
+        look(&mut world);
+        assert_eq!(world.cluster.running_jobs().count(), jobs);
+    }
+    assert!(backups(&world)[0].damage.is_empty());
+}
+
+#[test]
 fn backup_gives_way_only_to_a_command_that_can_succeed() {
     let mut world = world_with_schedule(daily_schedule(), &[1]);
     look(&mut world);
