@@ -15,6 +15,8 @@ use crate::reconcile::build_leader_batch;
 
 /// So many keep the log busy for some tens of milliseconds.
 const BACKUPS_PER_STEP: u16 = 1000;
+/// So many go in one command, which takes some seconds but cannot stop half-way. Steps can: a schedule may begin a job meanwhile.
+const MAX_BACKUPS_AT_ONCE: u64 = if cfg!(test) { 1000 } else { 100_000 };
 
 impl Control {
     pub async fn delete_pool(&self, caller: &Caller, target: &Target, keeps_backups: bool) -> Result<Answer, Error> {
@@ -41,9 +43,7 @@ impl Control {
                 return Ok(());
             }
             let pool = pool_name(&view, target)?;
-            if !is_detached(view.pool(&pool), keeps_backups)
-                || view.count_backups_in(&pool).0 <= BACKUPS_PER_STEP.into()
-            {
+            if !is_detached(view.pool(&pool), keeps_backups) || view.count_backups_in(&pool).0 <= MAX_BACKUPS_AT_ONCE {
                 return Ok(());
             }
             self.try_without_backups(&view, caller, admit(&view, target, keeps_backups)?)?;
