@@ -12,6 +12,7 @@ use berth_pki::{AcceptLimits, AllowedRoles, Credentials, Role};
 use berth_telemetry::Metrics;
 use berth_telemetry::supervisor::{self, LoopMonitor};
 use berth_telemetry::tasks::{self, Tasks};
+use nix::sys::socket::{Backlog, listen};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -273,7 +274,10 @@ fn load_credentials(config: &Config) -> anyhow::Result<Credentials> {
 }
 
 async fn bind(address: &str) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))
+    let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
+    // With the default of 128, the kernel would drop most hosts that connect after an election.
+    listen(&listener, Backlog::MAXCONN).with_context(|| format!("cannot lengthen the queue of {address}"))?;
+    Ok(listener)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use berth_host::agent::Input;
-use berth_host::session::ConnectionId;
+use berth_host::session::{BUSY_LEADER_TIMEOUT, ConnectionId, TCP_TIMEOUT};
 use berth_model::session::{ToController, ToHost};
 use berth_pki::{Credentials, ExpectedPeer, Role, ServerCertificate};
 use berth_proto::v1;
@@ -20,8 +20,6 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::directories::DirectorySync;
 
-/// How long connecting may take. The agent gives up slightly earlier.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Number of messages that are queued for sending. The agent sends one heartbeat per second and one report at a time, so
 /// a full queue means that the connection is dead.
 pub(crate) const SEND_QUEUE_LENGTH: usize = 64;
@@ -87,8 +85,11 @@ pub(crate) async fn connect(
     peer: ExpectedPeer,
 ) -> Result<(Channel, ServerCertificate), String> {
     let config = credentials.client_config(peer);
-    let stream =
-        berth_pki::connect(address, config, CONNECT_TIMEOUT).await.map_err(|error| error.problem.to_string())?;
+    // For a session, the agent gives up earlier.
+    let [tcp_timeout, timeout] = [TCP_TIMEOUT.0, TCP_TIMEOUT.0 + BUSY_LEADER_TIMEOUT.0].map(Duration::from_millis);
+    let stream = berth_pki::connect_patiently(address, config, tcp_timeout, timeout)
+        .await
+        .map_err(|error| error.problem.to_string())?;
     let shown = ServerCertificate::from_stream(&stream, credentials);
     // Each connection is for one session. When it ends, the agent decides where to connect next, not the channel.
     let mut stream = Some(TokioIo::new(stream));

@@ -80,6 +80,11 @@ impl Options {
     }
 }
 
+/// Replaces both timeouts if one has passed already, and the host has then learned who leads. That leader is busy with other
+/// hosts, and starting again would only add to its work.
+pub const BUSY_LEADER_TIMEOUT: Millis = Millis::seconds(20);
+/// The daemon ends an attempt if the controller's machine does not answer at all within this time.
+pub const TCP_TIMEOUT: Millis = Millis::seconds(4);
 /// Maximum number of redirects without a delay: enough to find a leader, but two members that redirect to each other cannot
 /// keep a host busy.
 const MAX_REDIRECTS: u32 = 3;
@@ -180,6 +185,10 @@ pub struct Session {
     redirect_count: u32,
     /// Number of consecutive delays, which determines the next one.
     backoff_count: u32,
+    /// Whether a controller was too slow since the last answered heartbeat.
+    has_timed_out: bool,
+    /// See [`BUSY_LEADER_TIMEOUT`].
+    expects_busy_leader: bool,
     closed: bool,
     /// Why one side has last refused the other, until a heartbeat is answered.
     pub(crate) refusal: Option<String>,
@@ -200,6 +209,8 @@ impl Session {
             tried_count: 0,
             redirect_count: 0,
             backoff_count: 0,
+            has_timed_out: false,
+            expects_busy_leader: false,
             closed: false,
             refusal: None,
         }
@@ -234,8 +245,8 @@ impl Session {
         match &self.state {
             _ if self.closed => None,
             SessionState::BackingOff { until } => Some(*until),
-            SessionState::Connecting { since, .. } => Some(since.plus(self.options.connect_timeout)),
-            SessionState::Handshaking { since, .. } => Some(since.plus(self.options.hello_timeout)),
+            SessionState::Connecting { since, .. } => Some(since.plus(self.connect_timeout())),
+            SessionState::Handshaking { since, .. } => Some(since.plus(self.hello_timeout())),
             SessionState::Open { session: open, .. } => Some(open.next_heartbeat.min(self.heartbeat_deadline(open))),
         }
     }
@@ -247,14 +258,17 @@ impl Session {
         }
         match &self.state {
             SessionState::BackingOff { until } if now >= *until => self.connect_next(now, entropy, effects),
-            SessionState::Connecting { connection, since } if now >= since.plus(self.options.connect_timeout) => {
-                let reason = format!("{}: no connection within {} ms", self.address, self.options.connect_timeout.0);
+            SessionState::Connecting { connection, since } if now >= since.plus(self.connect_timeout()) => {
+                self.has_timed_out = true;
+                let reason = format!("{}: no connection within {} ms", self.address, self.connect_timeout().0);
                 self.fail_connection(*connection, reason, now, entropy, effects);
             }
-            SessionState::Handshaking { connection, since } if now >= since.plus(self.options.hello_timeout) => {
+            SessionState::Handshaking { connection, since } if now >= since.plus(self.hello_timeout()) => {
+                self.has_timed_out = true;
                 let reason = format!(
                     "{}: the controller did not answer the Hello within {} ms",
-                    self.address, self.options.hello_timeout.0
+                    self.address,
+                    self.hello_timeout().0
                 );
                 self.fail_connection(*connection, reason, now, entropy, effects);
             }
@@ -320,7 +334,7 @@ impl Session {
                 match leader {
                     Some(address) if self.redirect_count < MAX_REDIRECTS => {
                         self.redirect_count += 1;
-                        self.connect(address, now, effects);
+                        self.connect_to_leader(address, now, effects);
                     }
                     Some(_) | None => self.connect_or_back_off(now, entropy, effects),
                 }
@@ -374,6 +388,7 @@ impl Session {
                 // Reset only now, so that a leader that closes the connection right after its `Welcome` is not contacted
                 // without a delay.
                 (self.tried_count, self.redirect_count, self.backoff_count) = (0, 0, 0);
+                self.has_timed_out = false;
                 self.refusal = None;
                 Some(SessionEvent::HeartbeatAck)
             }
@@ -435,7 +450,7 @@ impl Session {
         let is_on_its_way = self.connection().is_some() && !self.is_open() && self.address == address;
         if !self.closed && !is_on_its_way && is_address(&address) {
             effects.extend(self.connection().map(|connection| Effect::Close { connection }));
-            self.connect(address, now, effects);
+            self.connect_to_leader(address, now, effects);
         }
     }
 
@@ -474,6 +489,14 @@ impl Session {
             | SessionState::Handshaking { connection, .. }
             | SessionState::Open { connection, .. } => Some(*connection),
         }
+    }
+
+    const fn connect_timeout(&self) -> Millis {
+        if self.expects_busy_leader { BUSY_LEADER_TIMEOUT } else { self.options.connect_timeout }
+    }
+
+    const fn hello_timeout(&self) -> Millis {
+        if self.expects_busy_leader { BUSY_LEADER_TIMEOUT } else { self.options.hello_timeout }
     }
 
     fn heartbeat_deadline(&self, open: &OpenSession) -> BootTime {
@@ -560,7 +583,13 @@ impl Session {
         self.connect(address, now, effects);
     }
 
+    fn connect_to_leader(&mut self, address: String, now: BootTime, effects: &mut Vec<Effect>) {
+        self.connect(address, now, effects);
+        self.expects_busy_leader = self.has_timed_out;
+    }
+
     fn connect(&mut self, address: String, now: BootTime, effects: &mut Vec<Effect>) {
+        self.expects_busy_leader = false;
         self.last_connection += 1;
         let connection = ConnectionId(self.last_connection);
         self.address.clone_from(&address);

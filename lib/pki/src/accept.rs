@@ -17,6 +17,7 @@ use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
+use tokio::task::coop::unconstrained;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{StartHandshake, TlsAcceptor};
@@ -28,6 +29,7 @@ use crate::connection::{AnonymousHandle, AnonymousLimits, ClientCertificate, Pee
 use crate::identity::Identity;
 use crate::slots::{ConnectionSlots, SlotPermit};
 use crate::trust::SharedTrust;
+use crate::turns::{HandshakeTurns, is_closed_by_client};
 use crate::validity::Validity;
 
 /// TLS configuration of a server: the certificate that it presents and the clients that it accepts. Created by
@@ -91,8 +93,12 @@ impl Default for AcceptLimits {
 }
 
 /// Maximum number of connections for each handshake slot: those in a handshake and those that wait for one. Further
-/// ones are closed.
-const MAX_CONNECTIONS_PER_SLOT: usize = 8;
+/// ones are closed. By default, all hosts of the largest cluster can wait.
+const MAX_CONNECTIONS_PER_SLOT: usize = 32;
+
+/// For each handshake slot, so many connections are accepted before other tasks run. With the runtime's own limit, a
+/// busy server would leave them in the kernel's queue for seconds, and then take them for new ones.
+const ACCEPTS_PER_SLOT: usize = 4;
 
 /// Bytes that an anonymous client may send; a certificate request takes about one kilobyte.
 const MAX_ANONYMOUS_BYTES: usize = 64 << 10;
@@ -231,15 +237,18 @@ async fn accept_connections<T: Send + 'static>(
     shape: Convert<T>,
     ready: mpsc::Sender<T>,
 ) {
-    let slots = Arc::new(ConnectionSlots::new(limits.max_handshakes, limits.max_handshakes / 2));
+    let turns = Arc::new(HandshakeTurns::new(limits.max_handshakes));
     let queue = ConnectionSlots::new(
         limits.max_handshakes * MAX_CONNECTIONS_PER_SLOT,
         limits.max_handshakes * MAX_CONNECTIONS_PER_SLOT / 2,
     );
     let anonymous_slots = Arc::new(AnonymousSlots::new(limits));
     let mut handshakes = JoinSet::new();
-    loop {
-        let (tcp, peer_addr) = match listener.accept().await {
+    for number in (0..limits.max_handshakes.max(1) * ACCEPTS_PER_SLOT).cycle() {
+        if number == 0 {
+            tokio::task::yield_now().await;
+        }
+        let (tcp, peer_addr) = match unconstrained(listener.accept()).await {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept connections");
@@ -257,13 +266,17 @@ async fn accept_connections<T: Send + 'static>(
                 tracing::error!(%error, "handshake task failed");
             }
         }
-        let (acceptor, slots, anonymous_slots, ready) =
-            (acceptor.clone(), slots.clone(), anonymous_slots.clone(), ready.clone());
+        let (acceptor, turns, anonymous_slots, ready) =
+            (acceptor.clone(), turns.clone(), anonymous_slots.clone(), ready.clone());
         // The span also covers what the verifier of client certificates logs.
         let span = tracing::debug_span!("handshake", peer.addr = %peer_addr);
         let handshake = async move {
-            let slot = slots.acquire(peer_addr.ip()).await;
-            match handshake(tcp, peer_addr, acceptor, anonymous_slots, limits).await {
+            let Some(slot) = turns.wait(peer_addr.ip(), || is_closed_by_client(&tcp)).await else {
+                tracing::debug!("the client left before its handshake");
+                return;
+            };
+            // Boxed, so that a waiting connection takes little memory.
+            match Box::pin(handshake(tcp, peer_addr, acceptor, anonymous_slots, limits)).await {
                 Ok(anonymous) => match shape(anonymous) {
                     // The slot is held until the server takes the connection, so an overloaded server accepts no more.
                     Ok(accepted) => drop(ready.send(accepted).await),

@@ -50,8 +50,22 @@ pub async fn connect(
     config: Arc<ClientConfig>,
     timeout: Duration,
 ) -> Result<TlsStream<TcpStream>, ConnectError> {
+    connect_patiently(address, config, timeout, timeout).await
+}
+
+/// Like [`connect`], with a shorter limit for TCP alone: the kernel of a busy server still answers at once.
+pub async fn connect_patiently(
+    address: &str,
+    config: Arc<ClientConfig>,
+    tcp_timeout: Duration,
+    timeout: Duration,
+) -> Result<TlsStream<TcpStream>, ConnectError> {
     let failed = |problem| ConnectError { address: address.into(), problem };
-    match tokio::time::timeout(timeout, open_tls_stream(address, config)).await {
+    let opening = async {
+        let tcp = tokio::time::timeout(tcp_timeout, open_tcp_stream(address)).await??;
+        start_tls(tcp, config).await
+    };
+    match tokio::time::timeout(timeout, opening).await {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(error)) => Err(failed(ConnectionProblem::from_io(&error))),
         Err(_) => Err(failed(ConnectionProblem::TimedOut)),
@@ -103,7 +117,7 @@ pub async fn server_certificate_issued_by(
     Ok(issuer.zip(shown).is_some_and(|(issuer, shown)| has_signed(&issuer, shown)))
 }
 
-async fn open_tls_stream(address: &str, config: Arc<ClientConfig>) -> io::Result<TlsStream<TcpStream>> {
+async fn open_tcp_stream(address: &str) -> io::Result<TcpStream> {
     // Resolved separately, because errors of the resolver have no `ErrorKind` of their own.
     let addresses: Vec<_> = tokio::net::lookup_host(address)
         .await
@@ -111,6 +125,10 @@ async fn open_tls_stream(address: &str, config: Arc<ClientConfig>) -> io::Result
         .collect();
     let tcp = TcpStream::connect(addresses.as_slice()).await?;
     tcp.set_nodelay(true)?;
+    Ok(tcp)
+}
+
+async fn start_tls(tcp: TcpStream, config: Arc<ClientConfig>) -> io::Result<TlsStream<TcpStream>> {
     // Required by the library but not used: our verifier checks the identity instead.
     let name = ServerName::from(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
     let mut stream = TlsConnector::from(config).connect(name, tcp).await?;

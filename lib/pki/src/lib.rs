@@ -35,13 +35,14 @@ pub mod ticket;
 mod tls;
 mod token;
 mod trust;
+mod turns;
 mod validity;
 
 pub use accept::{AcceptLimits, Accepted, AcceptedAny, AcceptorConfig, Incoming, accept, accept_any};
 pub use browser::BrowserCertificate;
 pub use bundle::{Bundle, BundleError, MemberConfig};
 pub use ca::{Authority, AuthorityError, AuthorityPem, CertificateRequest, IssuedCertificate, San, public_key_hash};
-pub use connect::{ConnectError, ServerCertificate, connect, server_certificate_issued_by};
+pub use connect::{ConnectError, ServerCertificate, connect, connect_patiently, server_certificate_issued_by};
 pub use connection::{AnonymousHandle, ClientCertificate, TlsConnection};
 pub use files::{FileError, read_certificates, read_key, read_private, remove_if_exists, write_private, write_public};
 pub use identity::{Identity, IdentityError, Role};

@@ -43,7 +43,12 @@ impl ConnectionSlots {
         if let Some(places) = counts.get(&owner).and_then(Weak::upgrade) {
             return places;
         }
-        counts.retain(|_, places| places.strong_count() > 0);
+        // Only when the map would grow, because thousands of hosts may connect at once.
+        if counts.len() == counts.capacity() {
+            counts.retain(|_, places| places.strong_count() > 0);
+            let in_use = counts.len();
+            counts.reserve(in_use);
+        }
         let places = Arc::new(Semaphore::new(self.max_per_address));
         counts.insert(owner, Arc::downgrade(&places));
         places

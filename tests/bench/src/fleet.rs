@@ -113,7 +113,8 @@ impl Fleet {
                 return Ok(());
             }
             ensure!(Instant::now() < deadline, "only {known} of {hosts} hosts are ready after {} s", READY.as_secs());
-            sleep(Duration::from_millis(500)).await;
+            // Long lists would take CPU time from the hosts that join.
+            sleep(Duration::from_millis(known.max(500))).await;
         }
     }
 

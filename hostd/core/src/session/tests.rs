@@ -88,6 +88,32 @@ fn all_controllers_are_tried_before_backoff() {
 }
 
 #[test]
+fn leader_gets_more_time_only_after_a_timeout() {
+    let mut session = session();
+    let answer = |session: &mut Session, message, at| {
+        let connection = session.connection().unwrap();
+        session.handle_connected(connection, hello(), boot_millis(at), &mut vec![]);
+        let hello_deadline = session.next_tick_at().unwrap().as_millis();
+        receive_message(session, connection, message, at);
+        (hello_deadline, session.next_tick_at().unwrap().as_millis())
+    };
+    let redirect = || ToHost::Redirect { leader: Some("c9".into()) };
+    tick(&mut session, 0);
+    assert_eq!(answer(&mut session, redirect(), 0), (5000, 3000));
+    tick(&mut session, 3000);
+    assert_eq!(answer(&mut session, redirect(), 3000), (8000, 23_000));
+    assert_eq!(tick(&mut session, 22_000), []);
+    assert_eq!(answer(&mut session, ToHost::Welcome(welcome(1)), 22_000).0, 42_000);
+
+    tick(&mut session, 22_000);
+    let connection = session.connection().unwrap();
+    receive_message(&mut session, connection, heartbeat_ack(1, 1000), 22_000);
+    session.handle_disconnected(connection, "reset", boot_millis(22_000), 0, &mut vec![]);
+    tick(&mut session, 30_000);
+    assert_eq!(answer(&mut session, redirect(), 30_000), (35_000, 33_000));
+}
+
+#[test]
 fn redirects_are_limited() {
     let mut session = session();
     let mut effects = tick(&mut session, 0);

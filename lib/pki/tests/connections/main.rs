@@ -426,7 +426,7 @@ async fn silent_connections_of_one_address_do_not_block_others() {
         socket.connect(address).await.unwrap()
     };
     let mut silent = Vec::new();
-    for _ in 0..50 {
+    for _ in 0..200 {
         silent.push(from_elsewhere().await);
     }
     // The last connections exceeded the queue.
