@@ -22,6 +22,7 @@ use crate::machine::{BoxError, SnapshotEncoder};
 use crate::options::SnapshotPolicy;
 use crate::store::directory::{damaged, io_error};
 use crate::store::files::{self, sync_directory};
+use crate::store::removal::remove_in_steps;
 use crate::types::{LogId, SnapshotMeta, Types};
 
 mod incoming;
@@ -265,8 +266,11 @@ impl SnapshotStore {
             return Ok(received.clone());
         }
         let temporary = if is_local { received.path.clone() } else { self.copy(received)? };
-        self.install_file(meta, &temporary)?;
-        SnapshotFile::open(self.directory.join(file_name(meta.last_log_id)), false)
+        let installed = self.install_file(meta, &temporary)?;
+        if installed.meta != *meta {
+            return Err(io::Error::other(format!("the snapshot {path} is older than the present one")));
+        }
+        Ok(installed.snapshot)
     }
 
     fn copy(&self, other: &SnapshotFile) -> io::Result<PathBuf> {
@@ -279,23 +283,23 @@ impl SnapshotStore {
 
     /// Renames a complete file to its final name, and removes the file that it replaces.
     fn install_file(&self, meta: &SnapshotMeta, temporary: &Path) -> io::Result<Snapshot> {
-        let mut current = self.lock();
+        // The caller holds the lock for writes. That of `current` is not held during I/O, because the consensus takes it too.
         let path = self.directory.join(file_name(meta.last_log_id));
-        if let Some((newer, file)) = &*current
-            && newer.last_log_id > meta.last_log_id
+        if let Some(newer) = self.current()
+            && newer.meta.last_log_id > meta.last_log_id
         {
             fs::remove_file(temporary)?;
-            return Ok(Snapshot { meta: newer.clone(), snapshot: file.clone() });
+            return Ok(newer);
         }
         fs::rename(temporary, &path)?;
         sync_directory(&self.directory)?;
         let file = SnapshotFile::open(path.clone(), false)?;
-        let old = current.replace((meta.clone(), file.clone()));
+        let old = self.lock().replace((meta.clone(), file.clone()));
         if let Some((_, old)) = old
             && old.path != path
         {
             // If a crash prevents this removal, the next opening removes the file.
-            fs::remove_file(&old.path)?;
+            remove_in_steps(&old.path, old.file)?;
         }
         Ok(Snapshot { meta: meta.clone(), snapshot: file })
     }

@@ -15,6 +15,7 @@ pub(crate) mod log;
 #[cfg(feature = "testing")]
 pub(crate) mod memory;
 pub(crate) mod record;
+pub(crate) mod removal;
 pub(crate) mod tail;
 mod wal;
 mod writer;

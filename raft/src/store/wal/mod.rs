@@ -36,6 +36,7 @@ use std::thread::JoinHandle;
 use super::engine::{Batch, Engine, Frame, FrameRecord, LogAction, RecordVisitor};
 use super::files::sync_directory;
 use super::record::LogIdV1;
+use super::removal::close_in_turn;
 use frame::FrameHeader;
 use mark::{DurableMark, MarkFile};
 use recovery::Repair;
@@ -205,16 +206,20 @@ impl Wal {
     /// Deletes files whose entries are all purged, oldest first.
     fn delete_purged(&self, purged: Option<LogIdV1>) -> io::Result<()> {
         let Some(purged) = purged else { return Ok(()) };
+        let mut removed = Vec::new();
         loop {
             let mut segments = self.segments();
             let may_go = segments.len() > 1
                 && segments
                     .front()
                     .is_some_and(|segment| segment.highest.is_none_or(|highest| highest <= purged.index));
-            let Some(segment) = may_go.then(|| segments.pop_front()).flatten() else { return Ok(()) };
+            let Some(segment) = may_go.then(|| segments.pop_front()).flatten() else { break };
             drop(segments);
             fs::remove_file(self.directory.join(segment::file_name(segment.number)))?;
+            removed.push(segment.file);
         }
+        close_in_turn(removed);
+        Ok(())
     }
 
     /// Locates up to `limit` consecutive entries from `index` on, within one file.
