@@ -100,6 +100,7 @@ pub(crate) fn show(snapshot: &SnapshotView, style: Style) -> String {
         rows.push(("Schedule", spec.schedule.clone()));
     }
     rows.extend(status.verified_at.map(|time| ("Verified", time_with_age(time, style))));
+    rows.extend(status.expires_at.map(|time| ("Expires", format!("{time}, because its VM is deleted"))));
     for disk in status.disks.iter().filter(|disk| !disk.damage.is_empty()) {
         rows.push(("Damage", single_line(format!("{}: {}", disk.volume, disk.damage))));
     }

@@ -44,6 +44,7 @@ pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
     };
     let present_vm =
         snapshot.vm.as_ref().and_then(|vm| view.vms.get(&vm.uid)).filter(|vm| vm.meta.project == snapshot.meta.project);
+    let stored = view.storage.snapshots.get(&(snapshot.meta.project.clone(), snapshot.meta.name.clone()));
     v1::Snapshot {
         meta: Some((&snapshot.meta).into()),
         vm: snapshot.vm.as_ref().map(|vm| vm.name.to_string()).unwrap_or_default(),
@@ -56,6 +57,7 @@ pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
         consistency_reason: reason.into(),
         schedule: snapshot.facts.schedule.as_ref().map(|(name, _)| name.to_string()).unwrap_or_default(),
         verified_at_ms: snapshot.facts.verified_at.map(Timestamp::as_millis),
+        expires_at_ms: stored.and_then(|stored| view.expiry_after_vm(stored)).map(Timestamp::as_millis),
         present_vm: Some(present_vm.map(|vm| vm.meta.name.to_string()).unwrap_or_default()),
     }
 }

@@ -39,6 +39,8 @@ pub struct SnapshotStatusView {
     pub consistency_reason: String,
     #[serde(serialize_with = "serialize_optional_time", skip_serializing_if = "Option::is_none")]
     pub verified_at: Option<Timestamp>,
+    #[serde(serialize_with = "serialize_optional_time", skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<Timestamp>,
     pub disks: Vec<SnapshotDiskView>,
     /// The present name of its VM, if that is another one.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -100,6 +102,7 @@ impl From<v1::Snapshot> for SnapshotView {
             consistency_reason,
             schedule,
             verified_at_ms,
+            expires_at_ms,
             present_vm,
             with_memory,
             excluded_volumes,
@@ -118,6 +121,7 @@ impl From<v1::Snapshot> for SnapshotView {
                 consistency_reason,
                 verified_at,
                 disks,
+                expires_at: expires_at_ms.map(Timestamp::from_millis),
                 renamed_to,
                 excluded_volumes,
             },

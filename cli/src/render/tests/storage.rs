@@ -126,6 +126,7 @@ fn snapshot_shows_consistency_and_method() {
         ready: true,
         consistency: "crash".into(),
         consistency_reason: "the guest has no agent".into(),
+        expires_at_ms: Some(1_800_000_000_000),
         ..Default::default()
     });
     assert_snapshot!(snapshot::show(&view, style()), @r"
@@ -137,6 +138,7 @@ fn snapshot_shows_consistency_and_method() {
     Phase:        Ready
     Consistency:  crash (as after a power cut: the guest has no agent)
     Created:      2026-11-21T09:14:42.000Z (3m ago)
+    Expires:      2027-01-15T08:00:00.000Z, because its VM is deleted
     Revision:     42
 
     Disks

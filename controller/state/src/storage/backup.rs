@@ -280,11 +280,15 @@ impl BackupCommand {
 impl Cluster {
     /// Whether its schedule no longer keeps a backup or snapshot of a deleted VM (invariant: A wrong clock deletes nothing).
     pub fn has_outlived_its_vm(&self, backup: &super::PackedSnapshot) -> bool {
-        let pool = self.pool(backup.backup_pool().unwrap_or_else(|| &berth_model::storage::Pool::local().meta.name));
-        let schedule = pool.zip(backup.schedule()).and_then(|(pool, name)| pool.backups.schedules.get(name));
-        let end = schedule.and_then(|schedule| Some(backup.vm_deleted_at()?.plus(schedule.keeps_deleted?)));
-        end.is_some_and(|end| end <= self.certain_time())
-            && backup.vm().is_some_and(|vm| !self.vms.contains_key(&vm.uid))
+        self.expiry_after_vm(backup).is_some_and(|end| end <= self.certain_time())
+    }
+
+    /// None while its VM exists, and if no schedule limits the time.
+    pub fn expiry_after_vm(&self, backup: &super::PackedSnapshot) -> Option<Timestamp> {
+        backup.vm().filter(|vm| !self.vms.contains_key(&vm.uid))?;
+        let pool = self.pool(backup.backup_pool().unwrap_or_else(|| &berth_model::storage::Pool::local().meta.name))?;
+        let schedule = pool.backups.schedules.get(backup.schedule()?)?;
+        Some(backup.vm_deleted_at()?.plus(schedule.keeps_deleted?))
     }
 
     /// For a restored state. These backups may have been completed since, and their jobs would overwrite them, or remove

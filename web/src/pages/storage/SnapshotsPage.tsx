@@ -3,7 +3,7 @@ import { useLocation } from "wouter";
 
 import { call, useAction, useCan, useProject } from "@/api";
 import { type Snapshot, SnapshotService } from "@/gen/berth/v1/snapshot_pb";
-import { bytes, sentence } from "@/lib/format";
+import { bytes, dateTime, sentence } from "@/lib/format";
 import { Badge, Button, Empty, Page } from "@/ui";
 
 import { JobProgress } from "../activity/jobs";
@@ -46,6 +46,7 @@ function State({ snapshot }: { snapshot: Snapshot }) {
       <Badge tone="good">Ready</Badge>{" "}
       <span className="muted" title={sentence(snapshot.consistencyReason)}>
         {CONSISTENCY[snapshot.consistency] ?? snapshot.consistency}
+        {snapshot.expiresAtMs !== undefined && `, kept until ${dateTime(snapshot.expiresAtMs)}`}
       </span>
     </>
   );

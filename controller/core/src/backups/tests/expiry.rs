@@ -40,6 +40,9 @@ fn expire_newest(world: &World) -> Body {
 fn scheduled_backups_expire_after_the_deletion_if_the_schedule_says_so() {
     for (keeps_deleted, expected) in [(None, [3, 3, 3]), (Some(Millis(7 * DAY.0)), [3, 1, 1])] {
         let (mut world, _) = world_with_deleted_vm(keeps_deleted);
+        let expiries =
+            world.cluster.snapshots_by_name(None, None).filter_map(|backup| world.cluster.expiry_after_vm(backup));
+        assert_eq!(expiries.max(), keeps_deleted.map(|span| world.cluster.last_entry_time.plus(span)));
         world.apply_rejected(expire_newest(&world));
         assert_eq!([6, 1, 1000].map(|days| count_after_days(&mut world, days)), expected);
     }
