@@ -85,7 +85,10 @@ fn transfer_rows(progress: &MigrationProgressView) -> Vec<(&'static str, String)
     }
     if progress.transfer_bytes_per_second > 0 {
         let [sent, changed] = [progress.transfer_bytes_per_second, progress.dirty_bytes_per_second].map(data_size);
-        rows.push(("Speed", format!("{sent}/s; the guest changes {changed}/s")));
+        // QEMU does not measure that in the first pass, nor after the last.
+        let is_measured = progress.dirty_bytes_per_second > 0;
+        let of_guest = if is_measured { format!("; the guest changes {changed}/s") } else { String::new() };
+        rows.push(("Speed", format!("{sent}/s{of_guest}")));
     }
     if progress.throttle_percent > 0 {
         rows.push(("Throttle", format!("the guest is slowed down by {}%", progress.throttle_percent)));
