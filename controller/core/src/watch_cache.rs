@@ -104,7 +104,7 @@ fn strip_user_data(vm: &Arc<Vm>) -> Arc<Vm> {
     let Some(sealed) = &vm.spec.user_data else { return Arc::clone(vm) };
     let emptied = Sealed { key_id: sealed.key_id.clone(), nonce: Vec::new(), ciphertext: Vec::new() };
     let mut stripped = Vm::clone(vm);
-    stripped.spec.user_data = Some(emptied);
+    stripped.spec.user_data = Some(Box::new(emptied));
     Arc::new(stripped)
 }
 

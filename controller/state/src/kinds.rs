@@ -50,8 +50,8 @@ generate::object_kinds! {
             cluster.vms.insert(object.uid(), object)
         },
         usage: Some(Usage::of_vm(&object.spec)),
-        sealed: object.spec.user_data.as_ref(),
-        redact: object.spec.user_data.iter_mut().for_each(redact),
+        sealed: object.spec.user_data.as_deref(),
+        redact: object.spec.user_data.as_deref_mut().into_iter().for_each(redact),
     }
     Host = Host {
         name: "host", in_project: false, digest: 2, record: 0x0203, layout: layout::host::Host,

@@ -257,7 +257,7 @@ pub fn nic_specs() -> BoxedStrategy<Vec<NicSpec>> {
 /// Specs of VMs, including some that admission would reject.
 pub fn vm_specs() -> BoxedStrategy<VmSpec> {
     let sealed = (texts(), vec(any::<u8>(), 0..4), vec(any::<u8>(), 0..8))
-        .prop_map(|(key_id, nonce, ciphertext)| Sealed { key_id, nonce, ciphertext });
+        .prop_map(|(key_id, nonce, ciphertext)| Box::new(Sealed { key_id, nonce, ciphertext }));
     let cpus = prop_oneof![8 => 0..5_u32, 1 => Just(u32::MAX)];
     // Most of these volumes do not exist.
     let disks = (memory_amounts(), prop_oneof![3 => Just(Vec::new()), 1 => vec(disks(), 1..3)]);

@@ -184,3 +184,7 @@ impl Vm {
         crate::VmUid(self.meta.uid)
     }
 }
+
+// With the counters of its `Arc`, a VM fits the allocator's blocks of 1,792 bytes. The next size has 256 more, for each VM and each
+// of its kept versions: box a rare field instead.
+const _: () = assert!(size_of::<Vm>() <= 1776);

@@ -82,7 +82,7 @@ pub struct VmSpec {
     /// How long the guest may take to shut down before it is powered off.
     pub grace: Millis,
     /// Sealed user data. Its format is in `guest`.
-    pub user_data: Option<Sealed>,
+    pub user_data: Option<Box<Sealed>>,
     /// Takes effect at the next start; [`super::Observed::machine`] has what the guest runs on.
     pub machine: Machine,
     pub mobility: VmMobility,

@@ -201,7 +201,7 @@ impl<'a> Restore<'a> {
             run => run,
         };
         let nics = saved.nics.iter().map(|(nic, _)| nic.clone()).collect();
-        let mut spec = VmSpec { nics, run, user_data, ..vm.spec.clone() };
+        let mut spec = VmSpec { nics, run, user_data: user_data.map(Box::new), ..vm.spec.clone() };
         if spec.user_data.is_none() {
             spec.guest.remove_file_disks();
         }

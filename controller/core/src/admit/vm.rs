@@ -36,7 +36,8 @@ pub fn create_vm(view: &Cluster, request: &CreateVm, random: u128, seal: &dyn Se
     spec.disk_size = request.disk_size.map_or(default_size, Bytes);
     spec.user_data = seed_data::admit(view, &project, request, spec.guest.seed, seal)?
         .map(|plain| seal.seal(&plain, uid.0.as_str().as_bytes()).map_err(seed_data::sealing_error))
-        .transpose()?;
+        .transpose()?
+        .map(Box::new);
     spec::check_device_budget(&spec)?;
     spec::check_fits_some_host(view, &spec)?;
     if view.vm_by_name(&project, &name).is_some() {

@@ -48,7 +48,8 @@ pub fn clone_vm(view: &Cluster, request: &CloneVm, random: u128, seal: &dyn Seal
     devices::set_virtual_functions(view, &vm.project, &mut spec);
     let seed = CreateVm { user_data: user_data.as_ref().map(|data| data.0.clone()), ..CreateVm::default() };
     if let Some(plain) = seed_data::admit(view, &vm.project, &seed, spec.guest.seed, seal)? {
-        spec.user_data = Some(seal.seal(&plain, vm.uid.as_str().as_bytes()).map_err(seed_data::sealing_error)?);
+        spec.user_data =
+            Some(Box::new(seal.seal(&plain, vm.uid.as_str().as_bytes()).map_err(seed_data::sealing_error)?));
     }
     for nic in &mut spec.nics {
         nic.mac = None;

@@ -58,7 +58,7 @@ fn world_with_backup() -> (World, BackupDescription) {
 }
 
 fn with_backup(mut world: World) -> (World, BackupDescription) {
-    let user_data = ReversingSeal.seal(b"secret", vm_uid(1).0.as_str().as_bytes()).ok();
+    let user_data = ReversingSeal.seal(b"secret", vm_uid(1).0.as_str().as_bytes()).ok().map(Box::new);
     let nic = NicSpec { v4: Some([10, 128, 0, 77].into()), ..NicSpec::in_network(Name::default_network()) };
     let vm = world.add_running_vm(1, VmSpec { user_data, nics: vec![nic], ..vm_spec(1, Bytes::mib(128)) }, 1);
     world.apply_ok(create_volume_in(7, "fast", VolumeContent::Spec));
@@ -520,6 +520,8 @@ fn pool_is_detached_although_a_removal_waits() {
 #[tokio::test]
 async fn large_pool_is_forgotten_in_steps_or_not_at_all() {
     let (mut world, _) = world_with_backup();
+    world.apply_ok(put_schedule(daily_schedule()));
+    let revision = world.cluster.pool(&name("vault")).unwrap().meta.revision;
     let (pool, sample) = (
         world.cluster.pool(&name("vault")).unwrap().meta.uid,
         world.cluster.snapshots_by_name(None, None).next().unwrap().unpack(),
@@ -533,7 +535,10 @@ async fn large_pool_is_forgotten_in_steps_or_not_at_all() {
     });
     let batch = crate::reconcile::build_leader_batch(imports.collect(), world.cluster.last_entry_time);
     berth_state::apply::apply(&mut world.cluster, &batch);
-    let member = crate::in_memory::TestController::new(&world.cluster, |_, changes| assert!(changes.len() <= 1000));
+    let member = crate::in_memory::TestController::new(&world.cluster, |view, changes| {
+        assert!(changes.len() <= 1000);
+        assert!(super::schedules(view).count() == 0 || view.storage.snapshots.len() == 1201, "schedules go first");
+    });
     let (control, actor) =
         (&member.control, berth_model::Actor { role: berth_model::ActorRole::Operator, name: "ada".into() });
     let caller = crate::Caller { actor, request: None };
@@ -543,7 +548,8 @@ async fn large_pool_is_forgotten_in_steps_or_not_at_all() {
     control.delete_pool(&caller, &target(None), false).await.unwrap_err();
     control.delete_pool(&caller, &target(Some(1)), true).await.unwrap_err();
     assert_eq!(control.applied_state().storage.snapshots.len(), 1201);
-    let view = control.delete_pool(&caller, &target(None), true).await.unwrap().view;
+    assert_eq!(super::schedules(&control.applied_state()).count(), 1);
+    let view = control.delete_pool(&caller, &target(Some(revision.0)), true).await.unwrap().view;
     assert!(view.pool(&name("vault")).is_none() && view.storage.snapshots.is_empty());
     assert!(view.running_jobs().next().is_none(), "no file is removed");
 }

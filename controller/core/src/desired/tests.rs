@@ -17,7 +17,7 @@ use crate::testing::ReversingSeal;
 fn with_user_data(uid: berth_model::VmUid, key: &str) -> VmSpec {
     let mut sealed = ReversingSeal.seal(b"#cloud-config", uid.0.as_str().as_bytes()).unwrap();
     sealed.key_id = key.into();
-    VmSpec { user_data: Some(sealed), ..vm_spec(1, Bytes::mib(64)) }
+    VmSpec { user_data: Some(sealed.into()), ..vm_spec(1, Bytes::mib(64)) }
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Deletes a pool. One command that forgot millions of backups would stall every controller and fill its memory, so they go in steps.
 
+use std::collections::BTreeMap;
+
 use berth_model::access::Right;
 use berth_model::storage::Pool;
 use berth_state::storage::{BackupCommand, StorageCommand};
@@ -15,15 +17,15 @@ use crate::reconcile::build_leader_batch;
 
 /// So many keep the log busy for some tens of milliseconds.
 const BACKUPS_PER_STEP: u16 = 1000;
-/// So many go in one command, which takes some seconds but cannot stop half-way. Steps can: a schedule may begin a job meanwhile.
+/// So many go in one command, which takes some seconds but cannot stop half-way.
 const MAX_BACKUPS_AT_ONCE: u64 = if cfg!(test) { 1000 } else { 100_000 };
 
 impl Control {
     pub async fn delete_pool(&self, caller: &Caller, target: &Target, keeps_backups: bool) -> Result<Answer, Error> {
-        let (control, caller, target) = (self.clone(), caller.clone(), target.clone());
+        let (control, caller, mut target) = (self.clone(), caller.clone(), target.clone());
         // It goes on when the client stops waiting.
         let deletion = tokio::spawn(async move {
-            control.forget_most_backups(&caller, &target, keeps_backups).await?;
+            control.forget_most_backups(&caller, &mut target, keeps_backups).await?;
             control
                 .propose_change(&caller, ClusterWide(Right::ClusterUpdate), |view| admit(view, &target, keeps_backups))
                 .await
@@ -34,7 +36,12 @@ impl Control {
     }
 
     /// If this is interrupted, the next scan of the pool finds them again.
-    async fn forget_most_backups(&self, caller: &Caller, target: &Target, keeps_backups: bool) -> Result<(), Error> {
+    async fn forget_most_backups(
+        &self,
+        caller: &Caller,
+        target: &mut Target,
+        keeps_backups: bool,
+    ) -> Result<(), Error> {
         let mut last = None;
         loop {
             let view = self.view(Consistency::Linearizable).await?;
@@ -47,6 +54,12 @@ impl Control {
                 return Ok(());
             }
             self.try_without_backups(&view, caller, admit(&view, target, keeps_backups)?)?;
+            if let Some(scheduled) = view.pool(&pool).filter(|pool| !pool.backups.schedules.is_empty()) {
+                self.remove_schedules(caller, scheduled).await?;
+                // The trial has checked the revision, which has changed now.
+                (target.expected_uid, target.expected_revision) = (scheduled.meta.uid.to_string(), None);
+                continue;
+            }
             let after = last.take();
             let of_pool =
                 view.snapshots_by_name(None, after.as_ref()).filter(|backup| backup.backup_pool() == Some(&pool));
@@ -58,6 +71,15 @@ impl Control {
             // The last command explains why a backup is left.
             self.consensus.propose(&batch).await?;
         }
+    }
+
+    /// They would back up the VMs whose backups were just forgotten, and their jobs would end the steps.
+    async fn remove_schedules(&self, caller: &Caller, pool: &Pool) -> Result<(), Error> {
+        let remove = pool.backups.schedules.keys().cloned().collect();
+        let command = BackupCommand::SetSchedules { pool: pool.meta.name.clone(), put: BTreeMap::new(), remove };
+        // The ID of the request belongs to the last command.
+        let caller = Caller { request: None, ..caller.clone() };
+        self.propose_change(&caller, ClusterWide(Right::ClusterUpdate), |_| Ok(command.clone().into())).await.map(drop)
     }
 
     /// A pool that cannot be deleted keeps its list.

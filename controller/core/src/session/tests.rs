@@ -179,7 +179,7 @@ fn vm_with_unreadable_user_data_is_omitted_until_readable() {
     let uid = berth_model::testing::vm_uid(1);
     let mut data = ReversingSeal.seal(b"#cloud-config", uid.0.as_str().as_bytes()).unwrap();
     data.key_id = "lost-key".into();
-    let vm = world.add_vm(1, VmSpec { user_data: Some(data), ..vm_spec(1, Bytes::mib(64)) });
+    let vm = world.add_vm(1, VmSpec { user_data: Some(data.into()), ..vm_spec(1, Bytes::mib(64)) });
     world.assign(vm, host, [0], 0);
     let mut session = session();
     for _ in 0..2 {

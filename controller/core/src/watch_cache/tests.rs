@@ -53,13 +53,13 @@ fn watch_events_omit_user_data() {
     let mut world = World::new();
     let from = world.changes.len();
     let sealed = Sealed { key_id: "k1".into(), nonce: vec![7; 12], ciphertext: vec![7; 1 << 20] };
-    let uid = world.add_vm(1, VmSpec { user_data: Some(sealed.clone()), ..small_vm_spec() });
+    let uid = world.add_vm(1, VmSpec { user_data: Some(sealed.clone().into()), ..small_vm_spec() });
     let [WatchEvent { kind: WatchEventKind::Added(vm, _), .. }] = &events_since(&world, from)[..] else {
         panic!("expected one event")
     };
     let user_data = vm.spec.user_data.as_ref().unwrap();
     assert_eq!((user_data.nonce.len(), user_data.ciphertext.len()), (0, 0));
-    assert_eq!(world.current_vm(uid).spec.user_data, Some(sealed), "the state still has the data");
+    assert_eq!(world.current_vm(uid).spec.user_data, Some(sealed.into()), "the state still has the data");
 }
 
 #[test]

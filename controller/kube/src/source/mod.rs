@@ -443,7 +443,7 @@ impl Source {
     /// Size of its sealed data, which is all that can be large.
     pub(crate) fn sealed_bytes(&self) -> usize {
         let user_data =
-            if let Self::Vm(VmSource { vm: Some(vm), .. }) = self { vm.spec.user_data.as_ref() } else { None };
+            if let Self::Vm(VmSource { vm: Some(vm), .. }) = self { vm.spec.user_data.as_deref() } else { None };
         self.stored_objects().map(|stored| &stored.body).chain(user_data).map(|sealed| sealed.ciphertext.len()).sum()
     }
 }

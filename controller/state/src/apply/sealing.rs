@@ -30,12 +30,12 @@ pub(super) fn check_sealing_key(cluster: &Cluster, body: &Body) -> Result<(), Re
     let is_former = |authority: &Sealed| sealing.is_some_and(|key| key.wrapped.is_none() && key.id != authority.key_id);
     let sealed = match body {
         Body::CreateVm { spec, .. } | Body::SetSpec { spec, .. } | Body::ResizeVm { spec, .. } => {
-            spec.user_data.as_ref()
+            spec.user_data.as_deref()
         }
         Body::Storage(command) => match &**command {
-            crate::storage::StorageCommand::CreateVm { spec, .. } => spec.user_data.as_ref(),
+            crate::storage::StorageCommand::CreateVm { spec, .. } => spec.user_data.as_deref(),
             crate::storage::StorageCommand::Backup(command) => {
-                command.new_spec().and_then(|spec| spec.user_data.as_ref())
+                command.new_spec().and_then(|spec| spec.user_data.as_deref())
             }
             _ => None,
         },
@@ -85,9 +85,9 @@ pub(super) fn store_resealed_values(
         let is_same = |sealed: &Sealed| sealed.nonce == *before;
         match of {
             SealedOwner::Vm { vm } => {
-                let sealed = cluster.vms.get(vm).filter(|vm| vm.spec.user_data.as_ref().is_some_and(is_same));
+                let sealed = cluster.vms.get(vm).filter(|vm| vm.spec.user_data.as_deref().is_some_and(is_same));
                 if let Some(mut vm) = sealed.map(|sealed| Vm::clone(sealed)) {
-                    vm.spec.user_data = Some(data.clone());
+                    vm.spec.user_data = Some(Box::new(data.clone()));
                     cluster.put_vm(changes, |_| vm);
                 }
             }
@@ -155,7 +155,7 @@ impl Cluster {
     /// All sealed values with their owners.
     pub fn sealed_values(&self) -> impl Iterator<Item = (SealedOwner, &Sealed)> {
         let of_vm = |vm: &'_ Arc<Vm>| SealedOwner::Vm { vm: vm.uid() };
-        let vms = self.vms.values().filter_map(move |vm| Some((of_vm(vm), vm.spec.user_data.as_ref()?)));
+        let vms = self.vms.values().filter_map(move |vm| Some((of_vm(vm), vm.spec.user_data.as_deref()?)));
         let of_secret =
             |meta: &berth_model::Meta| SealedOwner::Secret { project: meta.project.clone(), name: meta.name.clone() };
         let secrets = self.secrets.values().map(move |secret| (of_secret(&secret.meta), &secret.data));

@@ -28,7 +28,7 @@ fn digest_covers_secrets_requests_and_entry_time() {
     let mut world = World::new();
     let mut other = world.clone();
     for (world, byte) in [(&mut world, 1), (&mut other, 2)] {
-        let spec = berth_model::vm::VmSpec { user_data: Some(sealed_data(byte)), ..vm_spec(1, Bytes::mib(64)) };
+        let spec = berth_model::vm::VmSpec { user_data: Some(sealed_data(byte).into()), ..vm_spec(1, Bytes::mib(64)) };
         world.apply_ok(create_vm_command(1, spec));
     }
     assert_ne!(world.cluster.digest(), other.cluster.digest(), "only the sealed bytes differ");
@@ -98,7 +98,7 @@ proptest! {
             let request = berth_model::RequestId::from_parts(world.now, u128::from(number % 3));
             let body = match step {
                 0 | 1 => {
-                    let user_data = (step == 1).then(|| sealed_data(9));
+                    let user_data = (step == 1).then(|| sealed_data(9).into());
                     create_vm_command(number, berth_model::vm::VmSpec { user_data, ..vm_spec(1, Bytes::mib(64)) })
                 }
                 2 => delete_vm_command(vm),

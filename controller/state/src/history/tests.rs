@@ -80,7 +80,7 @@ fn create_unrelated_image() -> Body {
 #[test]
 fn history_contains_no_secrets() {
     let mut world = World::new();
-    let user_data = Some(Sealed { key_id: "k1".into(), nonce: vec![0xAB; 12], ciphertext: vec![0xCD; 64] });
+    let user_data = Some(Sealed { key_id: "k1".into(), nonce: vec![0xAB; 12], ciphertext: vec![0xCD; 64] }.into());
     let vm = world.add_vm(1, VmSpec { user_data, ..vm_spec(1, Bytes::mib(64)) });
     let created = world.cluster.revision;
     world.apply_ok(delete_vm_command(vm));

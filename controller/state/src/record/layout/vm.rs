@@ -52,7 +52,7 @@ stored_struct! {
         disks: Vec<Disk>,
         run: RunStrategy,
         grace: Millis,
-        user_data: Option<Sealed>;
+        user_data: Option<Box<Sealed>>;
         #[tag(1002, since = 3)] machine: Machine,
         #[tag(1003, since = 3)] mobility: VmMobility,
     }

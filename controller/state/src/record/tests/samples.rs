@@ -64,7 +64,7 @@ fn spec() -> VmSpec {
         nics: vec![NicSpec::in_default_network(), lan_nic()],
         dns: guest_dns(),
         rules: rules(),
-        user_data: Some(Sealed { key_id: "k1".into(), nonce: vec![1, 2, 3], ciphertext: vec![4, 5, 6, 7] }),
+        user_data: Some(Sealed { key_id: "k1".into(), nonce: vec![1, 2, 3], ciphertext: vec![4, 5, 6, 7] }.into()),
         disks: disks(),
         ..vm_spec(2, Bytes::mib(256))
     }
