@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use berth_host::agent::Input;
-use berth_host::session::{BUSY_LEADER_TIMEOUT, ConnectionId, TCP_TIMEOUT};
+use berth_host::session::{BUSY_CONTROLLER_TIMEOUT, ConnectionId, TCP_TIMEOUT};
 use berth_model::session::{ToController, ToHost};
 use berth_pki::{Credentials, ExpectedPeer, Role, ServerCertificate};
 use berth_proto::v1;
@@ -86,7 +86,7 @@ pub(crate) async fn connect(
 ) -> Result<(Channel, ServerCertificate), String> {
     let config = credentials.client_config(peer);
     // For a session, the agent gives up earlier.
-    let [tcp_timeout, timeout] = [TCP_TIMEOUT.0, TCP_TIMEOUT.0 + BUSY_LEADER_TIMEOUT.0].map(Duration::from_millis);
+    let [tcp_timeout, timeout] = [TCP_TIMEOUT.0, TCP_TIMEOUT.0 + BUSY_CONTROLLER_TIMEOUT.0].map(Duration::from_millis);
     let stream = berth_pki::connect_patiently(address, config, tcp_timeout, timeout)
         .await
         .map_err(|error| error.problem.to_string())?;

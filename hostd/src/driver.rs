@@ -383,13 +383,12 @@ impl<B: Backend> Driver<B> {
             }
             Output::Send { connection, message } => {
                 let line = self.connections.get(&connection)?;
-                if line.message_sender.try_send(message).is_err() {
-                    self.close(connection);
-                    return Some(Input::Disconnected(
-                        connection,
-                        "the controller reads too slowly: the send queue is full".into(),
-                    ));
-                }
+                let reason = match line.message_sender.try_send(message).err()? {
+                    mpsc::error::TrySendError::Full(_) => "the controller reads too slowly: the send queue is full",
+                    mpsc::error::TrySendError::Closed(_) => "the connection to the controller has ended",
+                };
+                self.close(connection);
+                return Some(Input::Disconnected(connection, reason.into()));
             }
             Output::Close { connection } => self.close(connection),
             Output::Persist { number, records } => self.writer.start_write(number, records),

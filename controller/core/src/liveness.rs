@@ -41,12 +41,18 @@ impl TimeScale {
 /// the hosts.
 pub const STALL_AFTER: Millis = Millis(3000);
 
+/// Each host that finds a new leader gives the others this much more time. While thousands wait in line for their sessions,
+/// their silence says nothing about them.
+const GRACE_PER_ARRIVAL: Millis = Millis(100);
+
 /// When each host was last heard, by this leader's clock ([`crate::Environment::uptime`]).
 #[derive(Debug, Default)]
 pub struct HeartbeatTable {
     counting_since: Millis,
     last_checked_at: Millis,
     last_heartbeats: BTreeMap<HostUid, Millis>,
+    /// Number of hosts that were first heard since the last check.
+    arrivals: u64,
     pub scale: TimeScale,
 }
 
@@ -57,7 +63,16 @@ impl HeartbeatTable {
 
     /// Records a message from a host.
     pub fn record(&mut self, host: HostUid, now: Millis) {
-        self.last_heartbeats.insert(host, now);
+        if self.last_heartbeats.insert(host, now).is_none() {
+            self.arrivals += 1;
+        }
+    }
+
+    /// The grace cannot be saved up, so a dead host is noticed later only by the time that the others really needed.
+    fn skip_arrivals(&mut self, now: Millis) {
+        let earned = std::mem::take(&mut self.arrivals) * self.scale.apply(GRACE_PER_ARRIVAL).0;
+        let counted = now.0.saturating_sub(self.last_checked_at.0).min(STALL_AFTER.0);
+        self.counting_since.0 += earned.min(counted);
     }
 
     /// Corrects for a leader that was blocked, by a slow disk or a stopped process, and received nothing meanwhile:
@@ -74,6 +89,7 @@ impl HeartbeatTable {
 
     /// Commands for all hosts whose liveness has changed.
     pub fn liveness_changes(&mut self, view: &Cluster, now: Millis) -> Vec<Body> {
+        self.skip_arrivals(now);
         self.skip_stall(now);
         view.hosts
             .values()

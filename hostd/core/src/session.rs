@@ -13,7 +13,7 @@
 //!     +-- all controllers tried -------------------------+-- stream ends, heartbeats unanswered
 //! ```
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use berth_model::failover::KeeperOrder;
 use berth_model::session::{DesiredEntry, Hello, Report, ToController, ToHost, Trust, Welcome};
@@ -80,9 +80,9 @@ impl Options {
     }
 }
 
-/// Replaces both timeouts if one has passed already, and the host has then learned who leads. That leader is busy with other
-/// hosts, and starting again would only add to its work.
-pub const BUSY_LEADER_TIMEOUT: Millis = Millis::seconds(20);
+/// Replaces both timeouts if two controllers were too slow, or one and the host has then learned who leads. They are busy with
+/// other hosts, and starting again would only add to their work. If one hangs instead, the leader's call ends the wait.
+pub const BUSY_CONTROLLER_TIMEOUT: Millis = Millis::seconds(20);
 /// The daemon ends an attempt if the controller's machine does not answer at all within this time.
 pub const TCP_TIMEOUT: Millis = Millis::seconds(4);
 /// Maximum number of redirects without a delay: enough to find a leader, but two members that redirect to each other cannot
@@ -185,10 +185,10 @@ pub struct Session {
     redirect_count: u32,
     /// Number of consecutive delays, which determines the next one.
     backoff_count: u32,
-    /// Whether a controller was too slow since the last answered heartbeat.
-    has_timed_out: bool,
-    /// See [`BUSY_LEADER_TIMEOUT`].
-    expects_busy_leader: bool,
+    /// The controllers that were too slow since the last answered heartbeat.
+    slow_controllers: BTreeSet<String>,
+    /// See [`BUSY_CONTROLLER_TIMEOUT`].
+    expects_busy_controller: bool,
     closed: bool,
     /// Why one side has last refused the other, until a heartbeat is answered.
     pub(crate) refusal: Option<String>,
@@ -209,8 +209,8 @@ impl Session {
             tried_count: 0,
             redirect_count: 0,
             backoff_count: 0,
-            has_timed_out: false,
-            expects_busy_leader: false,
+            slow_controllers: BTreeSet::new(),
+            expects_busy_controller: false,
             closed: false,
             refusal: None,
         }
@@ -259,12 +259,12 @@ impl Session {
         match &self.state {
             SessionState::BackingOff { until } if now >= *until => self.connect_next(now, entropy, effects),
             SessionState::Connecting { connection, since } if now >= since.plus(self.connect_timeout()) => {
-                self.has_timed_out = true;
+                self.slow_controllers.insert(self.address.clone());
                 let reason = format!("{}: no connection within {} ms", self.address, self.connect_timeout().0);
                 self.fail_connection(*connection, reason, now, entropy, effects);
             }
             SessionState::Handshaking { connection, since } if now >= since.plus(self.hello_timeout()) => {
-                self.has_timed_out = true;
+                self.slow_controllers.insert(self.address.clone());
                 let reason = format!(
                     "{}: the controller did not answer the Hello within {} ms",
                     self.address,
@@ -388,7 +388,7 @@ impl Session {
                 // Reset only now, so that a leader that closes the connection right after its `Welcome` is not contacted
                 // without a delay.
                 (self.tried_count, self.redirect_count, self.backoff_count) = (0, 0, 0);
-                self.has_timed_out = false;
+                self.slow_controllers.clear();
                 self.refusal = None;
                 Some(SessionEvent::HeartbeatAck)
             }
@@ -492,11 +492,11 @@ impl Session {
     }
 
     const fn connect_timeout(&self) -> Millis {
-        if self.expects_busy_leader { BUSY_LEADER_TIMEOUT } else { self.options.connect_timeout }
+        if self.expects_busy_controller { BUSY_CONTROLLER_TIMEOUT } else { self.options.connect_timeout }
     }
 
     const fn hello_timeout(&self) -> Millis {
-        if self.expects_busy_leader { BUSY_LEADER_TIMEOUT } else { self.options.hello_timeout }
+        if self.expects_busy_controller { BUSY_CONTROLLER_TIMEOUT } else { self.options.hello_timeout }
     }
 
     fn heartbeat_deadline(&self, open: &OpenSession) -> BootTime {
@@ -585,11 +585,11 @@ impl Session {
 
     fn connect_to_leader(&mut self, address: String, now: BootTime, effects: &mut Vec<Effect>) {
         self.connect(address, now, effects);
-        self.expects_busy_leader = self.has_timed_out;
+        self.expects_busy_controller = !self.slow_controllers.is_empty();
     }
 
     fn connect(&mut self, address: String, now: BootTime, effects: &mut Vec<Effect>) {
-        self.expects_busy_leader = false;
+        self.expects_busy_controller = self.slow_controllers.len() > 1;
         self.last_connection += 1;
         let connection = ConnectionId(self.last_connection);
         self.address.clone_from(&address);

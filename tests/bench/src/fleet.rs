@@ -29,6 +29,12 @@ const READY: Duration = Duration::from_secs(120);
 /// Time limit for a graceful shutdown.
 const ENDED: Duration = Duration::from_secs(60);
 
+/// Each host needs four or five file descriptors, and a process may be limited to 20,000.
+pub(crate) const MAX_HOSTS: u64 = 2500;
+/// In reality, each host has its own machine. If the simulated hosts had to wait for CPUs that the controllers use, their
+/// heartbeats would be late. Without root, they keep the normal priority.
+pub(crate) const HIGH_PRIORITY: &str = "-15";
+
 /// Configuration of all hosts; `{name}` is replaced by the name of each host.
 #[derive(Serialize)]
 struct Template {
@@ -78,11 +84,8 @@ impl Fleet {
             .with_context(|| format!("cannot write {}", config.display()))?;
         let told = dir.join("told");
         let log = File::options().create(true).append(true).open(dir.join("fleet.log"))?;
-        // In reality, each host has its own machine. If the simulated hosts had to wait for CPUs that the
-        // controllers use, their heartbeats would be late and they would be marked as lost. So the fleet gets a
-        // higher priority. Without root, `nice` prints a warning and starts it with normal priority.
         let child = Command::new("nice")
-            .args(["-n", "-15"])
+            .args(["-n", HIGH_PRIORITY])
             .arg(cluster.programs.join("berth-hostd"))
             // Release 0.2 lacks this option.
             .args((*numbers.start() > 1).then(|| format!("--first={}", numbers.start())))
@@ -108,7 +111,7 @@ impl Fleet {
             if let Some(status) = self.child.try_wait()? {
                 bail!("the fleet exited: {status}; see fleet.log");
             }
-            let known = known(channel.clone()).await?;
+            let known = hosts_with(channel.clone(), has_reported).await?.len() as u64;
             if known == hosts {
                 return Ok(());
             }
@@ -120,6 +123,13 @@ impl Fleet {
 
     pub(crate) fn pid(&self) -> Result<u32> {
         self.child.id().context("the fleet is not running")
+    }
+
+    /// Sets the nice value of all threads, as far as it is allowed.
+    pub(crate) async fn renice(&self, value: &str) -> Result<()> {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.pid()?))?.flatten().map(|thread| thread.file_name());
+        Command::new("renice").args(["--priority", value, "--pid"]).args(threads).output().await?;
+        Ok(())
     }
 
     /// Time at which each VM's host first synced its entry, by the clock of [`now`].
@@ -164,22 +174,23 @@ fn write(path: &Path, text: &str) -> Result<()> {
     file.write_all(text.as_bytes()).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Number of hosts that are alive and have reported their memory.
-async fn known(channel: Channel) -> Result<u64> {
+fn has_reported(host: &v1::Host) -> bool {
+    let has_memory = host.inventory.as_ref().is_some_and(|inventory| !inventory.memory.is_empty());
+    host.liveness() == v1::Liveness::Alive && has_memory && !host.images.is_empty()
+}
+
+/// The names of the hosts that pass a test.
+pub(crate) async fn hosts_with(channel: Channel, test: impl Fn(&v1::Host) -> bool) -> Result<Vec<String>> {
     let mut client = HostServiceClient::new(channel);
-    let (mut count, mut page_token) = (0, String::new());
+    let (mut names, mut page_token) = (Vec::new(), String::new());
     loop {
         let consistency = v1::Consistency::Stale.into();
         let request = v1::ListHostsRequest { consistency, page_token, ..v1::ListHostsRequest::default() };
         let page = client.list_hosts(request).await?.into_inner();
-        let has_reported = |host: &&v1::Host| {
-            let has_memory = host.inventory.as_ref().is_some_and(|inventory| !inventory.memory.is_empty());
-            host.liveness() == v1::Liveness::Alive && has_memory && !host.images.is_empty()
-        };
-        count += page.hosts.iter().filter(has_reported).count() as u64;
+        names.extend(page.hosts.into_iter().filter(&test).map(|host| host.meta.unwrap_or_default().name));
         page_token = page.next_page_token;
         if page_token.is_empty() {
-            return Ok(count);
+            return Ok(names);
         }
     }
 }

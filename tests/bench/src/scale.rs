@@ -9,6 +9,7 @@ mod backups;
 mod beside;
 mod bmcs;
 pub(crate) mod drive;
+mod leader_change;
 mod rack;
 pub(crate) mod vms;
 
@@ -19,12 +20,12 @@ use anyhow::{Context, Result, ensure};
 use berth_proto::v1;
 use berth_proto::v1::host_service_client::HostServiceClient;
 use berth_proto::v1::image_service_client::ImageServiceClient;
-use berth_proto::v1::vm_service_client::VmServiceClient;
+use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, Keys, System, own_programs};
-use crate::fleet::{Fleet, host_name};
+use crate::fleet::{self, Fleet, host_name};
 use crate::load;
 use crate::report::{Better, Report, Series};
 use crate::usage;
@@ -78,7 +79,6 @@ const UPDATES: usize = 16;
 /// Metrics of the controllers.
 const COMMANDS: &str = "berth_commands_applied_total";
 const LOG_BYTES: &str = "berth_raft_appended_bytes_total";
-const SESSIONS: &str = "berth_host_sessions";
 const HEARTBEATS: &str = "berth_host_heartbeats_total";
 
 pub(crate) fn run(args: &Args) -> Result<()> {
@@ -101,18 +101,19 @@ async fn measure(args: &Args) -> Result<()> {
     let mut scale = Scale::start(args, own_programs()?, &dir, &keys).await?;
     scale.empty().await?;
     let rack = Fleet::start(&scale.cluster, &keys, &dir, 1..=scale.rack_size())?;
-    let fleet = scale.join(&dir, scale.rack_size() + 1).await?;
-    let new_vms_per_s = scale.create(&[&rack, &fleet]).await?.vms_per_s;
+    let others = scale.join(&dir, scale.rack_size() + 1).await?;
+    let fleets: Vec<_> = others.iter().chain([&rack]).collect();
+    let new_vms_per_s = scale.create(&fleets).await?.vms_per_s;
     if args.backups > 0 {
         scale.back_up(args.backups).await?;
     }
     scale.idle().await?;
     scale.read().await?;
-    scale.told(&fleet).await?;
+    scale.told(&rack).await?;
     sleep(Duration::from_secs(args.linger)).await;
-    scale.failover().await?;
+    scale.change_leader(&fleets).await?;
     scale.lose_rack(rack, new_vms_per_s).await?;
-    fleet.stop().await?;
+    try_join_all(others.into_iter().map(Fleet::stop)).await?;
     scale.cluster.discard().await?;
     std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;
     scale.report.print()
@@ -222,13 +223,18 @@ impl<'a> Scale<'a> {
     }
 
     /// Starts the hosts from the number `first` on, and waits for all.
-    async fn join(&mut self, dir: &Path, first: u64) -> Result<Fleet> {
+    async fn join(&mut self, dir: &Path, first: u64) -> Result<Vec<Fleet>> {
         let (leader, _) = self.cluster.settled().await?;
         let api = self.cluster.members[leader].api.to_string();
         make_image(&api, self.keys).await?;
-        let mut fleet = Fleet::start(&self.cluster, self.keys, dir, first..=self.hosts)?;
+        let mut fleets = Vec::new();
         let channel = wire::channel(&api, &self.keys.client);
-        fleet.ready(channel.clone(), self.hosts).await?;
+        for first in (first..=self.hosts).step_by(fleet::MAX_HOSTS.try_into()?) {
+            let last = self.hosts.min(first + fleet::MAX_HOSTS - 1);
+            let mut fleet = Fleet::start(&self.cluster, self.keys, dir, first..=last)?;
+            fleet.ready(channel.clone(), last).await?;
+            fleets.push(fleet);
+        }
         self.report.progress(format_args!("{} hosts are connected", self.hosts));
         stream::iter(1..=self.hosts)
             .map(|number| {
@@ -238,7 +244,7 @@ impl<'a> Scale<'a> {
             .buffer_unordered(UPDATES)
             .try_for_each(async |_| Ok(()))
             .await?;
-        Ok(fleet)
+        Ok(fleets)
     }
 
     async fn create(&mut self, fleets: &[&Fleet]) -> Result<Creation> {
@@ -370,57 +376,6 @@ impl<'a> Scale<'a> {
             .progress(format_args!("from the answer to the client to the synced ledger of the host: {spans:.1} ms"));
         self.metric("accept_to_host_told_ms_p50", spans.quantile(0.5), "ms", Better::Lower);
         self.metric("accept_to_host_told_ms_p99", spans.quantile(0.99), "ms", Better::Lower);
-        Ok(())
-    }
-
-    async fn failover(&mut self) -> Result<()> {
-        let (leader, term) = self.cluster.settled().await?;
-        let survivors: Vec<_> = (0..self.cluster.members.len())
-            .filter(|&member| member != leader)
-            .map(|member| {
-                VmServiceClient::new(wire::channel(&self.cluster.members[member].api.to_string(), &self.keys.client))
-            })
-            .collect();
-        for survivor in &survivors {
-            // Connect first, so that the handshake is not measured.
-            let consistency = v1::Consistency::Stale.into();
-            let request = v1::GetVmRequest { consistency, name: vms::name(0), ..v1::GetVmRequest::default() };
-            survivor.clone().get_vm(request).await?;
-        }
-        let peak = usage::most_memory(self.cluster.members[leader].pid()?)?;
-        self.metric("leader_peak_rss_of_term_bytes", to_f64(peak), "bytes", Better::Lower);
-        let killed = self.cluster.kill(leader).await?;
-        let (accepted, gap) = drive::next_placement(&survivors, killed, self.vms + PACE * self.rest).await?;
-        self.report.progress(format_args!("first VM accepted {accepted:.2} s after the leader was killed"));
-        self.metric("leader_kill_to_next_placement_s", gap, "s", Better::Lower);
-        self.watch_hosts(leader, killed).await?;
-        self.cluster.spawn(leader)?;
-        let started = Instant::now();
-        let (next, next_term) = self.cluster.settled_within(CATCH_UP).await?;
-        self.metric("member_restarts_s", started.elapsed().as_secs_f64(), "s", Better::Lower);
-        self.metric("elections_after_leader_kill", to_f64(next_term - term), "count", Better::Lower);
-        let peak = usage::most_memory(self.cluster.members[next].pid()?)?;
-        self.metric("next_leader_peak_rss_bytes", to_f64(peak), "bytes", Better::Lower);
-        Ok(())
-    }
-
-    /// Looks once a second, until all hosts have found the new leader and are alive.
-    async fn watch_hosts(&mut self, dead: usize, killed: Instant) -> Result<()> {
-        let (mut lost, mut suspect, mut are_back) = (0, 0, false);
-        while !are_back {
-            ensure!(killed.elapsed() < CATCH_UP, "not all hosts have found the new leader");
-            sleep(Duration::from_secs(1)).await;
-            for member in (0..self.cluster.members.len()).filter(|member| *member != dead) {
-                // The other member has the same counts, if this one is too busy.
-                let Ok(page) = self.cluster.metrics(member).await else { continue };
-                let count = |liveness| page.value(&format!("berth_hosts{{liveness=\"{liveness}\"}}"));
-                (lost, suspect) = (lost.max(count("Lost")?), suspect.max(count("Suspect")?));
-                are_back |= page.value(SESSIONS)? == self.hosts && count("Alive")? == self.hosts;
-            }
-        }
-        self.metric("leader_kill_to_all_hosts_s", killed.elapsed().as_secs_f64(), "s", Better::Lower);
-        self.metric("hosts_suspect_after_leader_kill", to_f64(suspect), "count", Better::Lower);
-        self.metric("hosts_lost_after_leader_kill", to_f64(lost), "count", Better::Lower);
         Ok(())
     }
 

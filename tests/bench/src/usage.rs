@@ -128,7 +128,7 @@ pub(crate) fn disk(dir: &Path) -> Result<u64> {
 }
 
 /// Time limit to read a member's metrics.
-const PATIENCE: Duration = Duration::from_secs(5);
+const PATIENCE: Duration = Duration::from_secs(30);
 const REQUEST: &[u8] = b"GET /metrics HTTP/1.0\r\n\r\n";
 
 /// Metrics of a process at one time, in the text format of Prometheus.

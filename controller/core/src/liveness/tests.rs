@@ -45,6 +45,25 @@ fn new_leader_gives_every_host_the_full_timeout() {
 }
 
 #[test]
+fn unheard_hosts_have_time_only_while_many_others_arrive() {
+    // Host 1 is dead. Host 2 dies after its first heartbeat.
+    let view = view(&[(1, Liveness::Alive), (2, Liveness::Alive)]);
+    let suspect_at = |host: u128, arrivals_per_second: u64| {
+        let mut table = HeartbeatTable::new(Millis(0));
+        table.record(host_uid(2), Millis(0));
+        (0..200).find(|&second| {
+            for other in 0..second.min(100) * arrivals_per_second {
+                table.record(host_uid(u128::from(10 + other)), Millis::seconds(second));
+            }
+            check_until(&mut table, &view, second, second).contains(&(host_uid(host), Liveness::Suspect))
+        })
+    };
+    assert_eq!(suspect_at(1, 20), Some(109));
+    assert_eq!(suspect_at(1, 1), Some(10));
+    assert_eq!(suspect_at(2, 20), Some(9));
+}
+
+#[test]
 fn time_scale_shortens_both_timeouts() {
     let view = view(&[(H1, Liveness::Alive)]);
     let mut table = HeartbeatTable { scale: super::TimeScale { percent: 50 }, ..HeartbeatTable::new(Millis(0)) };

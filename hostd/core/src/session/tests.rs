@@ -114,6 +114,19 @@ fn leader_gets_more_time_only_after_a_timeout() {
 }
 
 #[test]
+fn long_wait_after_two_slow_controllers_ends_when_the_leader_calls() {
+    let mut session = session();
+    for (at, deadline) in [(0, 3000), (3000, 6000), (6000, 26_000)] {
+        tick(&mut session, at);
+        assert_eq!(session.next_tick_at(), Some(boot_millis(deadline)));
+    }
+    let (hanging, mut effects) = (session.connection().unwrap(), vec![]);
+    session.turn_to("c9:7440".into(), boot_millis(7000), &mut effects);
+    assert!(effects.contains(&Effect::Close { connection: hanging }));
+    assert_eq!(connect_target(&effects).unwrap().1, "c9:7440");
+}
+
+#[test]
 fn redirects_are_limited() {
     let mut session = session();
     let mut effects = tick(&mut session, 0);

@@ -3,9 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use futures::future::try_join_all;
 
 use super::{Args, Creation, Scale, fresh};
 use crate::cluster::{Keys, own_programs};
+use crate::fleet::Fleet;
 use crate::report::{Better, Report, Series};
 
 pub(super) async fn compare(args: &Args, other: &Path, dir: &Path, keys: &Keys) -> Result<()> {
@@ -14,9 +16,9 @@ pub(super) async fn compare(args: &Args, other: &Path, dir: &Path, keys: &Keys) 
         report.progress(format_args!("the programs in {}", programs.display()));
         let dir = fresh(&dir.join("round"))?;
         let mut scale = Scale::start(args, programs, &dir, keys).await?;
-        let fleet = scale.join(&dir, 1).await?;
-        let creation = scale.create(&[&fleet]).await?;
-        fleet.stop().await?;
+        let fleets = scale.join(&dir, 1).await?;
+        let creation = scale.create(&Vec::from_iter(&fleets)).await?;
+        try_join_all(fleets.into_iter().map(Fleet::stop)).await?;
         scale.cluster.discard().await.map(|()| creation)
     };
     for _ in 0..args.rounds {
