@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use serde::ser::SerializeSeq as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -14,10 +15,10 @@ pub struct ThreadSetError(pub String);
 
 /// A set of CPU threads.
 ///
-/// Stored as ranges, because after every event a host compares and copies the set of its shared threads for each VM. On
-/// a machine with a hundred threads, this set has one or two ranges.
+/// Stored as ranges that all copies share, because after every event a host compares and copies the set of its shared
+/// threads for each VM. On a machine with a hundred threads, this set has one or two ranges.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct ThreadSet(Vec<ThreadRange>);
+pub struct ThreadSet(Arc<[ThreadRange]>);
 
 /// First and last thread, both included. The ranges of a set are in ascending order, with gaps between them.
 type ThreadRange = (u32, u32);
@@ -27,18 +28,32 @@ impl ThreadSet {
     pub const MAX_THREAD_ID: u32 = 8191;
 
     pub fn union(sets: impl IntoIterator<Item = Self>) -> Self {
-        Self::from_ranges(sets.into_iter().flat_map(|set| set.0).collect())
+        let mut ranges = Vec::new();
+        for set in sets {
+            ranges.extend(set.ranges());
+        }
+        Self::from_ranges(ranges)
     }
 
     /// Its threads that are not in the other set.
     #[must_use]
     pub fn without(&self, other: &Self) -> Self {
-        self.iter().filter(|thread| !other.contains(*thread)).collect()
+        let mut left = Vec::new();
+        for (first, last) in self.ranges() {
+            let mut next = Some(first);
+            let earlier = other.0.partition_point(|(_, to)| *to < first);
+            for &(from, to) in other.0[earlier..].iter().take_while(|(from, _)| *from <= last) {
+                left.extend(next.filter(|next| *next < from).map(|next| (next, from - 1)));
+                next = to.checked_add(1);
+            }
+            left.extend(next.filter(|next| *next <= last).map(|next| (next, last)));
+        }
+        Self::from_ranges(left)
     }
 
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
-        self.iter().filter(|thread| other.contains(*thread)).collect()
+        self.without(&self.without(other))
     }
 
     pub fn overlaps(&self, other: &Self) -> bool {
@@ -75,15 +90,19 @@ impl ThreadSet {
     }
 
     fn from_ranges(mut ranges: Vec<ThreadRange>) -> Self {
-        ranges.sort_unstable();
-        let mut merged: Vec<ThreadRange> = Vec::new();
-        for (first, last) in ranges {
-            match merged.last_mut() {
-                Some(before) if first <= before.1.saturating_add(1) => before.1 = before.1.max(last),
-                _ => merged.push((first, last)),
-            }
+        if ranges.is_empty() {
+            // Most sets of most VMs are empty, and this one needs no allocation.
+            return Self::default();
         }
-        Self(merged)
+        ranges.sort_unstable();
+        ranges.dedup_by(|(first, last), (_, end_before)| {
+            let touches = *first <= end_before.saturating_add(1);
+            if touches {
+                *end_before = u32::max(*end_before, *last);
+            }
+            touches
+        });
+        Self(ranges.into())
     }
 }
 
@@ -147,7 +166,7 @@ impl ThreadSet {
         // Each page of a list shows thousands of sets, and the formatter would take several times as long.
         let mut digits = itoa::Buffer::new();
         let mut comma = "";
-        for (first, last) in &self.0 {
+        for (first, last) in &*self.0 {
             text.write_str(comma)?;
             text.write_str(digits.format(*first))?;
             if last > first {
@@ -199,6 +218,16 @@ mod tests {
             prop_assert!((0..42).map(ThreadId).all(|thread| set.contains(thread) == members.contains(&thread)));
             prop_assert_eq!(set.iter().collect::<Vec<_>>(), members.iter().copied().collect::<Vec<_>>());
             prop_assert_eq!(&members.into_iter().collect::<ThreadSet>(), &set);
+        }
+
+        #[test]
+        fn difference_and_intersection_have_the_right_members(
+            ours in proptest::collection::btree_set((0_u32..40).prop_map(ThreadId), 0..30),
+            theirs in proptest::collection::btree_set((0_u32..40).prop_map(ThreadId), 0..30),
+        ) {
+            let [set, other] = [&ours, &theirs].map(|threads| threads.iter().copied().collect::<ThreadSet>());
+            prop_assert_eq!(set.without(&other), ours.difference(&theirs).copied().collect::<ThreadSet>());
+            prop_assert_eq!(set.intersection(&other), ours.intersection(&theirs).copied().collect::<ThreadSet>());
         }
 
         #[test]

@@ -12,6 +12,7 @@ use berth_state::{Cluster, HostBookings};
 
 use super::Window;
 use super::text::{SearchText, searchable};
+use super::vms::VmIndex;
 
 /// Equal hosts are in the order of their names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -96,7 +97,7 @@ pub struct HostRow {
 }
 
 impl HostRow {
-    fn of(view: &Cluster, host: &Arc<Host>) -> Self {
+    fn of(view: &Cluster, host: &Arc<Host>, vms: &VmIndex) -> Self {
         let booked = view.bookings(host.uid()).cloned();
         let bookings = Bookings::of(&host.inventory, &booked.clone().unwrap_or_default());
         let names =
@@ -105,7 +106,7 @@ impl HostRow {
             host: Arc::clone(host),
             is_draining: false,
             problem: problem_of(host, booked.as_deref()),
-            vms: view.vms_on(host.uid()).count(),
+            vms: vms.count_on(&host.meta.name),
             bookings,
             booked,
             text: searchable(names.map(Name::as_str).chain([host.address.as_str()]), &host.meta.labels),
@@ -185,11 +186,11 @@ pub(super) fn is_at(location: Option<&Name>, wanted: Option<&str>) -> bool {
 pub(super) struct HostRows(BTreeMap<HostUid, HostRow>);
 
 impl HostRows {
-    pub(super) fn advance(&mut self, view: &Cluster) {
+    pub(super) fn advance(&mut self, view: &Cluster, vms: &VmIndex) {
         for (uid, host) in &view.hosts {
-            let row = self.0.entry(*uid).or_insert_with(|| HostRow::of(view, host));
+            let row = self.0.entry(*uid).or_insert_with(|| HostRow::of(view, host, vms));
             if !row.is_current(view, host) {
-                *row = HostRow::of(view, host);
+                *row = HostRow::of(view, host, vms);
             }
             row.is_draining = view.drain_of(*uid).is_some_and(|drain| drain.state == DrainState::Running);
         }

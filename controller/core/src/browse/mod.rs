@@ -55,7 +55,7 @@ impl Index {
             return;
         }
         self.vms.advance(&self.view, view);
-        self.hosts.advance(view);
+        self.hosts.advance(view, &self.vms);
         self.view = Arc::clone(view);
     }
 

@@ -260,6 +260,10 @@ impl VmIndex {
         self.rows[number].as_ref().expect("sets and orders have only the numbers of rows")
     }
 
+    pub(super) fn count_on(&self, host: &Name) -> usize {
+        self.facets.get(&Facet::Host(host.clone())).map_or(0, |members| members.count_common(&self.all))
+    }
+
     fn with_any(&self, facets: impl IntoIterator<Item = Facet>) -> Bits {
         let mut union = Bits::default();
         facets.into_iter().filter_map(|facet| self.facets.get(&facet)).for_each(|members| union.unite(members));
