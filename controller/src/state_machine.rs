@@ -6,11 +6,14 @@ use std::io::{Read, Write};
 use berth_control::Publisher;
 use berth_kube::Journal;
 use berth_raft::{BoxError, Entry, StateMachine};
-use berth_state::{Cluster, apply, record};
+use berth_state::{Batch, Body, Cluster, apply, record};
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 
 use crate::divergence::Halt;
+
+/// One report can concern all VMs of its host.
+const MAX_QUICK_COMMANDS: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct ClusterStateMachine {
@@ -41,6 +44,39 @@ impl ClusterStateMachine {
     pub(crate) fn with_command_counter(self, commands: Counter) -> Self {
         Self { applied_commands: commands, ..self }
     }
+
+    fn apply_decoded(&mut self, entries: &[Entry], batches: &[Batch]) -> Vec<Bytes> {
+        let mut answers = Vec::with_capacity(entries.len());
+        let mut all_changes = Vec::new();
+        for (entry, batch) in entries.iter().zip(batches) {
+            let (applied, changes) = apply::apply(&mut self.cluster, batch);
+            self.applied_commands.inc_by(batch.commands.len() as u64);
+            let answer = record::encode_command_answers(&applied)
+                .unwrap_or_else(|reason| panic!("the answer to log entry {} cannot be encoded: {reason}", entry.index));
+            answers.push(Bytes::from(answer));
+            self.journal.record(&self.cluster, &changes);
+            all_changes.extend(changes);
+        }
+        self.publisher.publish(&self.cluster, &all_changes);
+        answers
+    }
+}
+
+/// Whether these commands may keep the thread of the consensus, which saves the frequent ones a change of threads. Size says
+/// little about others: a few bytes for each host of a lost rack change the status of thousands of VMs.
+fn is_quick(batches: &[Batch]) -> bool {
+    let is_frequent = |body: &Body| {
+        matches!(
+            body,
+            Body::CreateVm { .. }
+                | Body::Assign { .. }
+                | Body::ReportHost { .. }
+                | Body::SetLabels { .. }
+                | Body::Kube(_)
+        )
+    };
+    let commands = || batches.iter().flat_map(|batch| &batch.commands);
+    commands().count() <= MAX_QUICK_COMMANDS && commands().all(|command| is_frequent(&command.body))
 }
 
 impl StateMachine for ClusterStateMachine {
@@ -52,21 +88,14 @@ impl StateMachine for ClusterStateMachine {
         if let Some(reason) = self.halt.fatal_reason() {
             panic!("BE-5031: this controller stopped serving: {reason}");
         }
-        let mut answers = Vec::with_capacity(entries.len());
-        let mut all_changes = Vec::new();
-        for entry in entries {
-            let batch = record::decode_batch(&entry.payload)
-                .unwrap_or_else(|reason| panic!("log entry {} cannot be read: {reason}", entry.index));
-            let (applied, changes) = apply::apply(&mut self.cluster, &batch);
-            self.applied_commands.inc_by(batch.commands.len() as u64);
-            let answer = record::encode_command_answers(&applied)
-                .unwrap_or_else(|reason| panic!("the answer to log entry {} cannot be encoded: {reason}", entry.index));
-            answers.push(Bytes::from(answer));
-            self.journal.record(&self.cluster, &changes);
-            all_changes.extend(changes);
-        }
-        self.publisher.publish(&self.cluster, &all_changes);
-        answers
+        let decode = |entry: &Entry| {
+            record::decode_batch(&entry.payload)
+                .unwrap_or_else(|reason| panic!("log entry {} cannot be read: {reason}", entry.index))
+        };
+        let batches: Vec<Batch> = entries.iter().map(decode).collect();
+        let is_quick = is_quick(&batches);
+        let mut work = || self.apply_decoded(entries, &batches);
+        if is_quick { work() } else { berth_raft::run_blocking(work) }
     }
 
     fn snapshot(&self) -> Cluster {

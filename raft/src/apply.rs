@@ -192,7 +192,9 @@ impl RaftStateMachine<Types> for StateMachineDriver {
 }
 
 /// Runs long work while other threads take over the tasks of this one, so that votes and heartbeats are still answered.
-fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
+///
+/// The log does this for large batches. A state machine does it for small entries that may cause much work.
+pub fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
         // A simulation has only one thread.

@@ -46,6 +46,7 @@ mod types;
 
 pub use bytes::Bytes;
 
+pub use apply::run_blocking;
 pub use error::{MembershipError, OpenError, ProposeError, ReadError, Refusal, RefusalKind, ServeError, TransferError};
 pub use exporter::Metrics;
 pub use handle::Handle;

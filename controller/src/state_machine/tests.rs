@@ -1,7 +1,8 @@
 //! Entries are applied, and their results published.
 
 use berth_control::{Publisher, StateReaders};
-use berth_model::testing::{NOW, cluster_id};
+use berth_model::host::Liveness;
+use berth_model::testing::{NOW, cluster_id, host_uid};
 use berth_model::{Actor, ActorRole};
 use berth_raft::{Entry, StateMachine};
 use berth_state::testing::create_image_command;
@@ -63,4 +64,20 @@ fn restore_copies_state_and_compacts_watches() {
 fn unreadable_entry_halts_member() {
     let (mut machine, _views) = new_state_machine();
     machine.apply(&[Entry { index: 7, term: 1, payload: Bytes::from_static(b"from the future") }]);
+}
+
+#[test]
+fn consensus_goes_on_while_the_loss_of_a_host_is_applied() {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
+    let (mut machine, views) = new_state_machine();
+    let (heartbeat, heard) = std::sync::mpsc::channel();
+    // Publishing waits for this reader.
+    let reader = views.cluster.borrow();
+    runtime.spawn(async move {
+        let _sending = berth_telemetry::tasks::spawn("heartbeat", async move { heartbeat.send(()).unwrap() });
+        machine.apply(&[entry(1, Body::SetLiveness { host: host_uid(1), liveness: Liveness::Lost })]);
+    });
+    let result = heard.recv_timeout(std::time::Duration::from_secs(30));
+    drop(reader);
+    assert_eq!(result, Ok(()));
 }

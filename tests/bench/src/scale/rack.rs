@@ -13,6 +13,7 @@ use berth_proto::v1::watch_vms_event::Event;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::timeout;
 use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 use super::UPDATES;
 use super::bmcs::Bmcs;
@@ -32,31 +33,74 @@ pub(super) struct Recovery {
 /// Protects the VMs of these hosts, kills the fleet that runs the hosts, and waits until the VMs run again.
 pub(super) async fn lose(channel: &Channel, fleet: Fleet, hosts: &BTreeSet<String>) -> Result<Recovery> {
     enable_failover(channel, hosts).await?;
-    let (mut lost, revision) = protect_vms(channel, hosts).await?;
+    let (lost, revision) = protect_vms(channel, hosts).await?;
     let vms = lost.len() as u64;
     ensure!(vms > 0, "the rack has no VMs");
-    let request = v1::WatchVmsRequest { from_revision: Some(revision), ..v1::WatchVmsRequest::default() };
-    let mut events = VmServiceClient::new(channel.clone()).watch_vms(request).await?.into_inner();
     drop(fleet);
-    let mut evicted_at = None;
-    let recovery = async {
-        while !lost.is_empty() {
-            let Some(Event::Modified(vm)) = events.message().await?.context("the watch has ended")?.event else {
-                continue;
-            };
-            let (name, status) = (vm.meta.unwrap_or_default().name, vm.status.unwrap_or_default());
-            if lost.contains(&name) && !hosts.contains(&status.host_name) {
-                evicted_at.get_or_insert_with(Instant::now);
-                if status.phase() == v1::VmPhase::Running {
-                    lost.remove(&name);
-                }
-            }
-        }
-        anyhow::Ok(())
-    };
-    let ended = timeout(RECOVERY, recovery).await;
+    let mut progress = Progress { client: VmServiceClient::new(channel.clone()), hosts, lost, evicted_at: None };
+    let ended = timeout(RECOVERY, progress.follow(revision)).await;
+    let Progress { lost, evicted_at, .. } = progress;
     ended.with_context(|| format!("{} of {vms} VMs did not come back, such as {:?}", lost.len(), lost.first()))??;
     Ok(Recovery { vms, elapsed: evicted_at.context("no VM was evicted")?.elapsed() })
+}
+
+struct Progress<'a> {
+    client: VmServiceClient<Channel>,
+    hosts: &'a BTreeSet<String>,
+    /// The VMs that do not run yet.
+    lost: BTreeSet<String>,
+    evicted_at: Option<Instant>,
+}
+
+impl Progress<'_> {
+    async fn follow(&mut self, mut revision: u64) -> Result<(), Status> {
+        loop {
+            match self.watch(revision).await {
+                // A large rack causes more events at once than a controller keeps.
+                Err(status) if status.code() == Code::OutOfRange => revision = self.read_again().await?,
+                ended => return ended,
+            }
+            if self.lost.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn watch(&mut self, revision: u64) -> Result<(), Status> {
+        let request = v1::WatchVmsRequest { from_revision: Some(revision), ..v1::WatchVmsRequest::default() };
+        let mut events = self.client.watch_vms(request).await?.into_inner();
+        while !self.lost.is_empty() {
+            let message = events.message().await?.ok_or_else(|| Status::aborted("the watch has ended"))?;
+            if let Some(Event::Modified(vm)) = message.event {
+                self.note(vm);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the revision from which a watch misses nothing.
+    async fn read_again(&mut self) -> Result<u64, Status> {
+        let (client, consistency, mut oldest) = (self.client.clone(), v1::Consistency::Stale.into(), u64::MAX);
+        let read = async |name| {
+            client.clone().get_vm(v1::GetVmRequest { consistency, name, ..v1::GetVmRequest::default() }).await
+        };
+        let mut answers = stream::iter(self.lost.clone()).map(read).buffer_unordered(UPDATES);
+        while let Some(answer) = answers.try_next().await? {
+            oldest = oldest.min(answer.get_ref().revision);
+            self.note(answer.into_inner().vm.unwrap_or_default());
+        }
+        Ok(oldest)
+    }
+
+    fn note(&mut self, vm: v1::Vm) {
+        let (name, status) = (vm.meta.unwrap_or_default().name, vm.status.unwrap_or_default());
+        if self.lost.contains(&name) && !self.hosts.contains(&status.host_name) {
+            self.evicted_at.get_or_insert_with(Instant::now);
+            if status.phase() == v1::VmPhase::Running {
+                self.lost.remove(&name);
+            }
+        }
+    }
 }
 
 async fn enable_failover(channel: &Channel, hosts: &BTreeSet<String>) -> Result<()> {
