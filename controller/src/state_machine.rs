@@ -45,11 +45,11 @@ impl ClusterStateMachine {
         Self { applied_commands: commands, ..self }
     }
 
-    fn apply_decoded(&mut self, entries: &[Entry], batches: &[Batch]) -> Vec<Bytes> {
+    fn apply_decoded(&mut self, entries: &[Entry], batches: impl Iterator<Item = Batch>) -> Vec<Bytes> {
         let mut answers = Vec::with_capacity(entries.len());
         let mut all_changes = Vec::new();
         for (entry, batch) in entries.iter().zip(batches) {
-            let (applied, changes) = apply::apply(&mut self.cluster, batch);
+            let (applied, changes) = apply::apply(&mut self.cluster, &batch);
             self.applied_commands.inc_by(batch.commands.len() as u64);
             let answer = record::encode_command_answers(&applied)
                 .unwrap_or_else(|reason| panic!("the answer to log entry {} cannot be encoded: {reason}", entry.index));
@@ -62,21 +62,29 @@ impl ClusterStateMachine {
     }
 }
 
-/// Whether these commands may keep the thread of the consensus, which saves the frequent ones a change of threads. Size says
-/// little about others: a few bytes for each host of a lost rack change the status of thousands of VMs.
-fn is_quick(batches: &[Batch]) -> bool {
-    let is_frequent = |body: &Body| {
-        matches!(
-            body,
-            Body::CreateVm { .. }
-                | Body::Assign { .. }
-                | Body::ReportHost { .. }
-                | Body::SetLabels { .. }
-                | Body::Kube(_)
-        )
-    };
-    let commands = || batches.iter().flat_map(|batch| &batch.commands);
-    commands().count() <= MAX_QUICK_COMMANDS && commands().all(|command| is_frequent(&command.body))
+/// Takes batches until one shows that they may not keep the thread of the consensus, and tells whether they may. The rest
+/// stays encoded, since a replay can bring hundreds of large entries at once.
+fn take_while_quick(batches: &mut impl Iterator<Item = Batch>) -> (Vec<Batch>, bool) {
+    let (mut taken, mut command_count) = (Vec::new(), 0);
+    for batch in batches {
+        command_count += batch.commands.len();
+        let is_quick =
+            command_count <= MAX_QUICK_COMMANDS && batch.commands.iter().all(|command| is_frequent(&command.body));
+        taken.push(batch);
+        if !is_quick {
+            return (taken, false);
+        }
+    }
+    (taken, true)
+}
+
+/// These commands are saved a change of threads. Size says little about others: a few bytes for each host of a lost rack
+/// change the status of thousands of VMs.
+const fn is_frequent(body: &Body) -> bool {
+    matches!(
+        body,
+        Body::CreateVm { .. } | Body::Assign { .. } | Body::ReportHost { .. } | Body::SetLabels { .. } | Body::Kube(_)
+    )
 }
 
 impl StateMachine for ClusterStateMachine {
@@ -92,9 +100,9 @@ impl StateMachine for ClusterStateMachine {
             record::decode_batch(&entry.payload)
                 .unwrap_or_else(|reason| panic!("log entry {} cannot be read: {reason}", entry.index))
         };
-        let batches: Vec<Batch> = entries.iter().map(decode).collect();
-        let is_quick = is_quick(&batches);
-        let mut work = || self.apply_decoded(entries, &batches);
+        let mut batches = entries.iter().map(decode);
+        let (first_batches, is_quick) = take_while_quick(&mut batches);
+        let work = || self.apply_decoded(entries, first_batches.into_iter().chain(batches));
         if is_quick { work() } else { berth_raft::run_blocking(work) }
     }
 

@@ -81,3 +81,11 @@ fn consensus_goes_on_while_the_loss_of_a_host_is_applied() {
     drop(reader);
     assert_eq!(result, Ok(()));
 }
+
+#[test]
+fn entries_after_a_slow_one_are_not_decoded_ahead() {
+    let entries = [entry(1, bootstrap()), entry(2, create_image_command("a", 1))];
+    let mut batches = entries.iter().map(|entry| record::decode_batch(&entry.payload).unwrap());
+    let (taken, is_quick) = super::take_while_quick(&mut batches);
+    assert_eq!((taken.len(), is_quick, batches.len()), (1, false, 1));
+}
