@@ -445,7 +445,7 @@ impl Agent {
             self.drop_volatile_data(*vm);
         }
         if !changed.is_empty() || !unlisted.is_empty() {
-            self.unlisted_domains = None;
+            self.unlisted_domains.take_if(|orphans| !unlisted.is_empty() || !orphans.is_empty());
             self.invalidate_shared_cpus();
             self.tap_changes.add(changed.iter().chain(&unlisted).copied());
             outputs.push(Output::Log(LogEvent::EntriesAccepted { changed, unlisted }));

@@ -10,10 +10,11 @@
 //!
 //! Every change is a [`LedgerRecord`]; replaying the records gives the same ledger. User data is in none of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::mobility::MigrationOrder;
 use berth_model::session::{Absent, DesiredEntry, DesiredVm, Welcome};
+use berth_model::vm::Firmware;
 use berth_model::{BootId, ClusterId, HostUid, Incarnation, Stamp, Term, Uid, VmUid};
 
 use crate::clock::Now;
@@ -67,6 +68,11 @@ impl LedgerEntry {
             Self::Present(desired_vm) => desired_vm.should_shut_down(satisfied_restarts),
             Self::Absent(_) => false,
         }
+    }
+
+    fn has_firmware_state(&self) -> bool {
+        let Self::Present(desired_vm) = self else { return false };
+        desired_vm.placed.guest.firmware != Firmware::Bios || desired_vm.placed.guest.tpm
     }
 
     /// Whether `offered` may replace this entry. A newer placement may, and so may a change of the same placement, but a
@@ -153,6 +159,8 @@ pub struct Ledger {
     boot: Option<BootId>,
     cluster: Option<(ClusterId, Incarnation, Term)>,
     entries: BTreeMap<VmUid, LedgerEntry>,
+    /// Follows from the entries; the daemon asks for them after every event.
+    with_firmware_state: BTreeSet<VmUid>,
     journals: BTreeMap<VmUid, VmJournal>,
     /// VMs that left the desired set without an `Absent` entry, as long as a domain of theirs may be here.
     orphaned: BTreeMap<VmUid, DesiredVm>,
@@ -187,6 +195,7 @@ impl Ledger {
             boot: None,
             cluster: None,
             entries: BTreeMap::new(),
+            with_firmware_state: BTreeSet::new(),
             journals: BTreeMap::new(),
             orphaned: BTreeMap::new(),
             migrations: BTreeMap::new(),
@@ -196,7 +205,8 @@ impl Ledger {
 
     /// The smallest list of records that contains the whole ledger, to replace the stored ones.
     pub fn snapshot(&self) -> Vec<LedgerRecord> {
-        let Self { host, boot, cluster, entries, journals, orphaned, migrations, unsaved: _ } = self;
+        let Self { host, boot, cluster, entries, journals, orphaned, migrations, with_firmware_state: _, unsaved: _ } =
+            self;
         let mut records = vec![LedgerRecord::Host(*host)];
         records.extend(boot.clone().map(LedgerRecord::Boot));
         records.extend(cluster.map(|(cluster, incarnation, term)| LedgerRecord::Cluster {
@@ -219,10 +229,16 @@ impl Ledger {
             LedgerRecord::Cluster { cluster, incarnation, term } => self.cluster = Some((cluster, incarnation, term)),
             LedgerRecord::Entry(entry) => {
                 self.orphaned.remove(&entry.vm());
+                if entry.has_firmware_state() {
+                    self.with_firmware_state.insert(entry.vm());
+                } else {
+                    self.with_firmware_state.remove(&entry.vm());
+                }
                 self.entries.insert(entry.vm(), entry);
             }
             LedgerRecord::EntryRemoved(vm) => {
                 self.entries.remove(&vm);
+                self.with_firmware_state.remove(&vm);
                 self.journals.remove(&vm);
             }
             LedgerRecord::Journal(vm, journal) => {
@@ -269,6 +285,11 @@ impl Ledger {
 
     pub fn entries(&self) -> &BTreeMap<VmUid, LedgerEntry> {
         &self.entries
+    }
+
+    /// The entries of the VMs that must exist here and have UEFI or a TPM.
+    pub fn entries_with_firmware_state(&self) -> impl Iterator<Item = (&VmUid, &LedgerEntry)> {
+        self.with_firmware_state.iter().filter_map(|vm| self.entries.get_key_value(vm))
     }
 
     /// Last known entries of VMs that left the desired set without an `Absent` entry.

@@ -234,6 +234,9 @@ impl SimMachine {
 
     /// Creates the expected taps, and removes others that no running guest uses.
     pub fn sync_taps(&mut self) {
+        if self.taps == self.expected_taps {
+            return;
+        }
         let running = self.domains.values().filter(|domain| domain.state.is_active());
         let current = running.flat_map(|domain| domain.spec.nics()).map(|(_, nic)| (nic.vm, nic.index));
         self.taps = current.filter(|tap| self.taps.contains(tap)).chain(self.expected_taps.iter().copied()).collect();

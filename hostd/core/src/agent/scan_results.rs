@@ -83,7 +83,7 @@ impl Agent {
         if is_first || pairs().any(|(before, after)| is_pinned(before) || is_pinned(after)) {
             self.invalidate_shared_cpus();
         }
-        if is_first || pairs().any(|(before, after)| before.is_none() || after.is_none()) {
+        if is_first || changed.keys().any(|vm| !self.ledger.entries().contains_key(vm)) {
             self.unlisted_domains = None;
         }
         self.scans.latest = Some(scan);

@@ -38,6 +38,20 @@ fn incarnation_takes_precedence_over_epoch() {
 }
 
 #[test]
+fn vms_with_uefi_or_tpm_are_listed_while_they_are_placed_here() {
+    let listed = |ledger: &Ledger| ledger.entries_with_firmware_state().map(|(vm, _)| *vm).collect::<Vec<_>>();
+    let (mut with_uefi, mut with_tpm) = (desired_vm(1, 5), desired_vm(2, 5));
+    with_uefi.placed.guest.firmware = Firmware::SecureBoot;
+    with_tpm.placed.guest.tpm = true;
+    let mut ledger = empty_ledger();
+    ledger.accept_desired_set(&[present_entry(with_uefi), present_entry(with_tpm), always_entry(3, 5)]);
+    assert_eq!(listed(&ledger), [vm(1), vm(2)]);
+    assert_eq!(listed(&Ledger::replay(ledger.snapshot()).unwrap()), [vm(1), vm(2)]);
+    ledger.accept_desired_set(&[absent_entry(1, 5)]);
+    assert_eq!(listed(&ledger), []);
+}
+
+#[test]
 fn ended_placement_cannot_return() {
     let mut ledger = empty_ledger();
     ledger.accept_desired_set(&[always_entry(1, 5)]);

@@ -7,7 +7,7 @@ use berth_host::backend::ObservedDomain;
 use berth_host::clock::{BootTime, Now};
 use berth_host::ledger::LedgerEntry;
 use berth_model::storage::DiskLocation;
-use berth_model::vm::{DomainState, Firmware};
+use berth_model::vm::DomainState;
 use berth_model::{Stamp, VmUid, VolumeUid};
 
 use crate::placements::is_arriving;
@@ -31,10 +31,9 @@ pub(super) enum BootDisk {
 impl PlacedVms {
     pub(crate) fn of(agent: &Agent, now: Now) -> Self {
         let mut vms = BTreeMap::new();
-        for (vm, entry) in agent.ledger().entries() {
+        for (vm, entry) in agent.ledger().entries_with_firmware_state() {
             let LedgerEntry::Present(desired) = entry else { continue };
-            let guest = &desired.placed.guest;
-            if (guest.firmware == Firmware::Bios && !guest.tpm) || is_arriving(entry) {
+            if is_arriving(entry) {
                 continue;
             }
             let boot_disk = match agent.storage(*vm).map(|storage| storage.locations.get(&VolumeUid(vm.0))) {
