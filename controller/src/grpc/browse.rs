@@ -18,7 +18,7 @@ use super::placement::{run_blocking, to_u32};
 use super::{ServiceContext, caller, drain, error, page, vm_wire};
 
 /// Pause between updates of the index while nobody asks. A request then finds little left to do.
-const INDEX_PAUSE: Duration = Duration::from_secs(1);
+const INDEX_PAUSE: Duration = Duration::from_secs(3);
 
 #[derive(Clone)]
 pub(super) struct Service {
