@@ -12,8 +12,9 @@ use crate::store::engine::LogAction;
 use crate::store::files;
 use crate::store::record::{LogIdV1, VERSION, VoteV1, kind};
 
-/// Size of the writes that fill a new file with zeros.
-const ZERO_WRITE_BYTES: usize = 1024 * 1024;
+/// Size of the writes that fill a new file with zeros. Newer kernels cache a file in units of the size in which it was
+/// written, and each later append and sync visits all blocks of its unit.
+const ZERO_WRITE_BYTES: usize = 16 * 1024;
 
 /// The state of the log at some position, without its entries.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
