@@ -232,9 +232,7 @@ fn write_lost_by_a_migration_is_found() {
 /// Checks that this invariant finds the bug in a history of failover.
 fn assert_failover_bug_found(bug: InjectedBug, invariant: &str) {
     let variant = Variant { scope: Scope::Failover, injected_bug: Some(bug) };
-    // Few histories have a host that counts again just between a read and a revocation.
-    let first_seed = if bug == InjectedBug::ReadBeforeRevocation { 2001 } else { 1 };
-    let mut failures = (first_seed..).take(2000).filter_map(|seed| fleet::run_history(seed, variant, false).failure);
+    let mut failures = (1..=2000).filter_map(|seed| fleet::run_history(seed, variant, false).failure);
     assert!(failures.any(|failure| failure.starts_with(invariant)), "{bug:?} was not found by {invariant:?}");
 }
 

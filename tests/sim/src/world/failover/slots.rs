@@ -99,13 +99,24 @@ impl World {
     }
 
     fn schedule_access(&mut self, access: Box<SlotAccess>) {
-        // The wrong order matters only with a delay between the two, which few histories would have by chance.
+        // The wrong order matters only with a delay and a count between the two, which few histories would have by chance.
         let is_revoking_late = self.settings.injected_bug == Some(InjectedBug::ReadBeforeRevocation)
             && matches!(access.steps.front(), Some((AccessStep::WriteRevocation, _)));
+        if is_revoking_late {
+            self.let_accesses_through();
+        }
         let is_slow = is_revoking_late || self.has_pool_fault(access.host, FaultKind::SlowPool);
         let longest = if is_slow { self.side_rng.pick_weighted(&[(300, 50), (3000, 35), (15_000, 15)]) } else { 6 };
         let at = self.now + self.side_rng.within(1..longest);
         self.schedule_failover(at, FailoverEvent::AccessContinues(access));
+    }
+
+    /// The pools answer all hosts for a moment: long enough for a stalled count and a new one in each of them.
+    fn let_accesses_through(&mut self) {
+        for host in 0..self.hosts.len() {
+            self.hosts[host].trouble.steps_before_cut = 12;
+            self.retry_accesses(host);
+        }
     }
 
     pub(super) fn continue_access(&mut self, mut access: Box<SlotAccess>) {
