@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use berth_control::Publisher;
 use berth_kube::Journal;
 use berth_raft::{BoxError, Entry, StateMachine};
-use berth_state::{Batch, Body, Cluster, apply, record};
+use berth_state::{Batch, Body, Cluster, Command, apply, record};
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 
@@ -67,15 +67,24 @@ impl ClusterStateMachine {
 fn take_while_quick(batches: &mut impl Iterator<Item = Batch>) -> (Vec<Batch>, bool) {
     let (mut taken, mut command_count) = (Vec::new(), 0);
     for batch in batches {
-        command_count += batch.commands.len();
-        let is_quick =
-            command_count <= MAX_QUICK_COMMANDS && batch.commands.iter().all(|command| is_frequent(&command.body));
+        let is_quick = batch.commands.iter().flat_map(steps_of).all(|step| {
+            command_count += 1;
+            command_count <= MAX_QUICK_COMMANDS && is_frequent(&step.body)
+        });
         taken.push(batch);
         if !is_quick {
             return (taken, false);
         }
     }
     (taken, true)
+}
+
+/// Each write of the Kubernetes API is a transaction.
+fn steps_of(command: &Command) -> &[Command] {
+    match &command.body {
+        Body::Transaction { steps } => steps,
+        _ => std::slice::from_ref(command),
+    }
 }
 
 /// These commands are saved a change of threads. Size says little about others: a few bytes for each host of a lost rack

@@ -2,14 +2,14 @@
 
 use berth_control::{Publisher, StateReaders};
 use berth_model::host::Liveness;
-use berth_model::testing::{NOW, cluster_id, host_uid};
+use berth_model::testing::{NOW, cluster_id, host_uid, vm_uid};
 use berth_model::{Actor, ActorRole};
 use berth_raft::{Entry, StateMachine};
 use berth_state::testing::create_image_command;
-use berth_state::{Batch, Body, Command, Rejection, record};
+use berth_state::{Batch, Body, Command, Precondition, Rejection, record};
 use bytes::Bytes;
 
-use super::ClusterStateMachine;
+use super::{ClusterStateMachine, MAX_QUICK_COMMANDS, take_while_quick};
 
 fn new_state_machine() -> (ClusterStateMachine, StateReaders) {
     let (publisher, views) = Publisher::new();
@@ -86,6 +86,20 @@ fn consensus_goes_on_while_the_loss_of_a_host_is_applied() {
 fn entries_after_a_slow_one_are_not_decoded_ahead() {
     let entries = [entry(1, bootstrap()), entry(2, create_image_command("a", 1))];
     let mut batches = entries.iter().map(|entry| record::decode_batch(&entry.payload).unwrap());
-    let (taken, is_quick) = super::take_while_quick(&mut batches);
+    let (taken, is_quick) = take_while_quick(&mut batches);
     assert_eq!((taken.len(), is_quick, batches.len()), (1, false, 1));
+}
+
+#[test]
+fn transaction_is_as_quick_as_its_steps() {
+    let command = |body| Command { request: None, actor: Actor::leader(), body };
+    let is_quick = |steps| {
+        let batch = Batch { proposed_at: NOW, commands: vec![command(Body::Transaction { steps })] };
+        take_while_quick(&mut std::iter::once(batch)).1
+    };
+    let label =
+        command(Body::SetLabels { vm: vm_uid(1), set: [].into(), remove: Vec::new(), expect: Precondition::default() });
+    assert!(is_quick(vec![label.clone(); MAX_QUICK_COMMANDS]));
+    assert!(!is_quick(vec![label.clone(); MAX_QUICK_COMMANDS + 1]));
+    assert!(!is_quick(vec![label, command(bootstrap())]));
 }
