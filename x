@@ -222,11 +222,15 @@ install_packages() {
         die "cannot install missing packages: not root, and sudo is not installed; as root, run: apt-get install --no-install-recommends $*"
     fi
     say "missing packages: $*"
-    local with=() found mirror suite file
+    local with=() found mirror suite file backports
+    backports=$(os_release VERSION_CODENAME)-backports
     # Update the lists first: old ones name versions that mirrors no longer have.
     say "updating apt's package lists"
     as_root apt-get -q -o DPkg::Lock::Timeout=300 update > /dev/null || say "cannot update all package lists; continuing with the existing ones"
-    if ! can_install "$@"; then
+    # Packages that an earlier run took from backports need their relatives from there too.
+    if ! can_install "$@" && can_install -t "$backports" "$@"; then
+        with=(-t "$backports")
+    elif ! can_install "$@"; then
         say "apt cannot install them from its current sources; searching for the missing suite"
         found=$(find_suite "$@") || die "apt cannot install the missing packages:
 $(tail -n 20 <<< "$apt_says")
