@@ -445,7 +445,11 @@ impl Agent {
             self.drop_volatile_data(*vm);
         }
         if !changed.is_empty() || !unlisted.is_empty() {
-            self.unlisted_domains.take_if(|orphans| !unlisted.is_empty() || !orphans.is_empty());
+            // A new entry can adopt an orphan, but makes none.
+            let has_orphans = self.unlisted_domains.as_ref().is_some_and(|orphans| !orphans.is_empty());
+            if has_orphans || !unlisted.is_empty() {
+                self.unlisted_domains = None;
+            }
             self.invalidate_shared_cpus();
             self.tap_changes.add(changed.iter().chain(&unlisted).copied());
             outputs.push(Output::Log(LogEvent::EntriesAccepted { changed, unlisted }));

@@ -12,8 +12,8 @@ use crate::store::engine::LogAction;
 use crate::store::files;
 use crate::store::record::{LogIdV1, VERSION, VoteV1, kind};
 
-/// Size of the writes that fill a new file with zeros. Newer kernels cache a file in units of the size in which it was
-/// written, and each later append and sync visits all blocks of its unit.
+/// Size of the writes that fill a new file with zeros. After writes of 1 MiB, each append and sync takes a tenth to a
+/// quarter more CPU time.
 const ZERO_WRITE_BYTES: usize = 16 * 1024;
 
 /// The state of the log at some position, without its entries.
