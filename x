@@ -228,13 +228,14 @@ install_packages() {
     say "updating apt's package lists"
     as_root apt-get -q -o DPkg::Lock::Timeout=300 update > /dev/null || say "cannot update all package lists; continuing with the existing ones"
     # Packages that an earlier run took from backports need their relatives from there too.
-    if ! can_install "$@" && can_install -t "$backports" "$@"; then
+    if ! can_install "$@" && [ -e "/etc/apt/sources.list.d/$backports.sources" ]; then
         with=(-t "$backports")
-    elif ! can_install "$@"; then
+    fi
+    if ! can_install "${with[@]}" "$@"; then
         say "apt cannot install them from its current sources; searching for the missing suite"
         found=$(find_suite "$@") || die "apt cannot install the missing packages:
-$(tail -n 20 <<< "$apt_says")
-x: fix this by hand (apt-get install $*), then run the command again"
+$(grep '^Remv ' <<< "$apt_says" || tail -n 20 <<< "$apt_says")
+x: fix this by hand (apt-get install --no-install-recommends ${with[*]} $*), then run the command again"
         read -r mirror suite <<< "$found"
         file=/etc/apt/sources.list.d/$suite.sources
         say "adding suite $suite of $mirror to apt's sources ($file)"
