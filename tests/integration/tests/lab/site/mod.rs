@@ -58,6 +58,11 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
+/// The name of a guest is so short that it also occurs in random suffixes and UIDs.
+fn has_word(text: &str, word: &str) -> bool {
+    text.split(|character: char| !character.is_alphanumeric()).any(|part| part == word)
+}
+
 async fn pause(rng: &mut Rng, seconds: std::ops::Range<u64>) {
     tokio::time::sleep(Duration::from_secs(rng.within(seconds))).await;
 }
@@ -166,7 +171,7 @@ impl Site {
             if !self.checked_backups.borrow_mut().insert(text(&backup["metadata"]["uid"]).to_owned()) {
                 continue;
             }
-            let guest = self.guests.iter().find(|guest| name.contains(guest.name)).unwrap();
+            let guest = self.guests.iter().find(|guest| has_word(name, guest.name)).unwrap();
             let (vault, volume) = (self.vault.display(), guest.name);
             let extract = format!("backup extract {vault} {name} {} --volume {volume}", file.display());
             let output = try_berth(&self.world, &extract).await;
@@ -197,7 +202,7 @@ impl Site {
         self.wait_until_all_write().await;
         for guest in &self.guests {
             let is_new = |backup: &Value| {
-                text(&backup["metadata"]["name"]).contains(guest.name)
+                has_word(text(&backup["metadata"]["name"]), guest.name)
                     && backup["status"]["ready"] == true
                     && created_at(backup) > since
             };
@@ -261,7 +266,7 @@ impl Site {
         })
         .await;
         let inspected = berth_json(world, &format!("backup inspect {}", self.vault.display())).await;
-        assert!(self.guests.iter().all(|guest| !inspected.to_string().contains(guest.name)), "{inspected:#}");
+        assert!(self.guests.iter().all(|guest| !has_word(&inspected.to_string(), guest.name)), "{inspected:#}");
         world.assert_identical_lists().await;
     }
 }

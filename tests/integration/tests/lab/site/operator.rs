@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::guests::Guest;
-use super::{Site, created_at, pause, text};
+use super::{Site, created_at, has_word, pause, text};
 
 /// A command that waits for a dead host must not hold up the night.
 const WAIT: &str = "--wait-timeout 3m";
@@ -79,7 +79,7 @@ impl Site {
 
     async fn newest(&self, guest: &str, kind: &str) -> Option<Value> {
         let is_good =
-            |backup: &Value| text(&backup["metadata"]["name"]).contains(guest) && backup["status"]["ready"] == true;
+            |backup: &Value| has_word(text(&backup["metadata"]["name"]), guest) && backup["status"]["ready"] == true;
         self.list(kind).await.into_iter().filter(is_good).max_by_key(created_at)
     }
 
