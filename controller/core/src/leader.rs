@@ -106,4 +106,4 @@ pub(crate) use streams::tests::TestLink;
 #[cfg(test)]
 mod growth_tests;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

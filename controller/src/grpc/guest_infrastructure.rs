@@ -6,6 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use berth_control::backups::MAX_POOL_ATTEMPTS;
 use berth_control::ports::Hosts as _;
 use berth_model::guest_cluster::GuestCluster;
 use berth_model::project::QuotaResource;
@@ -29,8 +30,6 @@ use crate::guest_cluster::Infrastructure;
 const PIECE_BYTES: usize = 64 << 10;
 /// More than a boot writes after cloud-init's first command.
 const CONSOLE_BYTES: usize = 128 << 10;
-/// A host may have died a moment ago. What three cannot do is a fault of the pool.
-const MAX_POOL_ATTEMPTS: usize = 3;
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]

@@ -31,6 +31,9 @@ use crate::error::Error;
 use crate::ports::Seal;
 use crate::storage::{access_of_pool, secret_of_pool};
 
+/// A host may have died a moment ago. What three cannot do is a fault of the pool.
+pub const MAX_POOL_ATTEMPTS: usize = 3;
+
 pub(crate) fn call(view: &Cluster, seal: &dyn Seal, name: &Name, action: BackupAction) -> Result<BackupCall, Error> {
     let pool = view.pool(name).ok_or_else(|| Rejection::NotFound { kind: "pool".into(), name: name.to_string() })?;
     let (secret, access) = (secret_of_pool(view, seal, name)?, access_of_pool(view, seal, name)?);

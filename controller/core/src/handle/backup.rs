@@ -67,6 +67,7 @@ impl Control {
         Ok(description.and_then(|description| Original::of(description).ok()).unwrap_or_default())
     }
 
+    /// Only for actions that change nothing, because several hosts may get them.
     pub(super) async fn ask_pool(
         &self,
         hosts: &dyn Hosts,
@@ -76,14 +77,18 @@ impl Control {
     ) -> Result<BackupAnswer, Error> {
         let call = backups::call(view, self.seal(), pool, action)?;
         let mut problem = "no host that is alive and newer than release 0.2 can use it".to_owned();
+        let mut failures = 0;
         for host in view.pool(pool).into_iter().flat_map(|pool| backups::hosts_of(view, pool)).collect::<Vec<_>>() {
             match hosts.call_backup_pool(&view.hosts[&host], &call).await {
                 Ok(answer) => return Ok(answer),
                 Err(CallError::Unsupported(_)) => {}
                 Err(CallError::Failed(reason)) => {
                     problem = reason;
-                    break;
+                    failures += 1;
                 }
+            }
+            if failures == backups::MAX_POOL_ATTEMPTS {
+                break;
             }
         }
         limit_text(&mut problem);
@@ -104,5 +109,31 @@ impl Control {
         let view = reader.authorise_cluster_wide(Right::SecretReveal)?;
         let missing = || Rejection::NotFound { kind: "encrypted pool".into(), name: pool.to_string() }.into();
         access_of_pool(view, self.seal(), pool)?.key.ok_or_else(missing)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_model::testing::{host_uid, name};
+    use berth_state::testing::World;
+
+    use super::*;
+    use crate::leader::tests::ScriptedHosts;
+    use crate::testing::Member;
+
+    #[tokio::test(start_paused = true)]
+    async fn pool_is_read_by_another_host_when_the_first_has_just_died() {
+        let member = Member::of(World::with_pools());
+        let (view, pool) = (member.committed_state(), name("vault"));
+        let ask = async |answer| {
+            let hosts = ScriptedHosts::BackupPool(answer);
+            member.cluster_handle.ask_pool(&hosts, &view, &pool, BackupAction::Measure(Vec::new())).await
+        };
+        let without_first = ask(|host| {
+            if host == host_uid(1) { Err(CallError::Failed("no answer".into())) } else { Ok(BackupAnswer::default()) }
+        });
+        without_first.await.unwrap();
+        let error = ask(|_| Err(CallError::Failed("not mounted".into()))).await.unwrap_err();
+        assert_eq!(error.message, "cannot read pool vault: not mounted");
     }
 }

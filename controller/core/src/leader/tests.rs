@@ -318,8 +318,9 @@ async fn useful_move_is_proposed_once() {
 type AnswerTask = dyn Fn(&Task) -> Result<TaskStatus, CallError> + Send + Sync;
 
 /// Hosts that answer one kind of call by a function, and no other.
-pub(super) enum ScriptedHosts {
+pub(crate) enum ScriptedHosts {
     Tasks(Box<AnswerTask>),
+    BackupPool(fn(HostUid) -> Result<BackupAnswer, CallError>),
     CpuUse(Box<dyn Fn(HostUid) -> CpuUse + Send + Sync>),
 }
 
@@ -340,7 +341,8 @@ impl Hosts for ScriptedHosts {
     }
 
     async fn call_backup_pool(&self, host: &Host, call: &BackupCall) -> Result<BackupAnswer, CallError> {
-        SilentHosts.call_backup_pool(host, call).await
+        let Self::BackupPool(answer) = self else { return SilentHosts.call_backup_pool(host, call).await };
+        answer(host.uid())
     }
 
     async fn run_ceph_order(&self, _: &Host, _: &CephOrder) -> Result<CephReport, CallError> {
