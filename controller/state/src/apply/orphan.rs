@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use berth_model::host::{Eviction, Host, Orphan};
+use berth_model::host::{Eviction, Host, Liveness, Orphan};
 use berth_model::image::{ImageRef, Sha256Digest};
 use berth_model::mobility::VmMobility;
 use berth_model::placement::Rules;
@@ -93,6 +93,19 @@ pub(super) fn adopt(
     })
 }
 
+/// Checks that no other host that is alive may still start or run a VM that has left it.
+fn check_former_hosts(cluster: &Cluster, host: HostUid, uid: VmUid) -> Result<(), Rejection> {
+    let listed = cluster.unfenced_hosts.get(&uid).into_iter().flatten().filter(|other| **other != host);
+    for former in listed.filter_map(|other| cluster.hosts.get(other)) {
+        let may_run = |eviction: &Eviction| eviction.vm == uid && !cluster.is_inert_eviction(former.uid(), eviction);
+        if former.liveness == Liveness::Alive && former.evictions.iter().any(may_run) {
+            let (name, reason) = (former.meta.name.to_string(), vm::UNCONFIRMED_EVICTION_REASON.into());
+            return Err(Rejection::PlacementBlockedByHost { name, reason });
+        }
+    }
+    Ok(())
+}
+
 fn adopt_unplaced(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
@@ -110,6 +123,10 @@ fn adopt_unplaced(
         let done = assignment.host == host && !existing.meta.is_deleting();
         let name = existing.meta.name.to_string();
         return if done { Ok(Outcome::Vm(uid)) } else { Err(Rejection::OrphanVmExists { vm: uid, name }) };
+    }
+    // Only an orphan that runs has kept the former host of its VM from beginning a start.
+    if !orphan.running && cluster.remembers_evictions() {
+        check_former_hosts(cluster, host, uid)?;
     }
     let unknown_resources = || Rejection::OrphanResourcesUnknown { host: target.meta.name.to_string(), vm: uid };
     let placement = cluster.orphan_placements.get(&(host, uid)).cloned().ok_or_else(unknown_resources)?;

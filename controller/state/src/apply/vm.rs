@@ -16,7 +16,7 @@ use crate::command::Precondition;
 use crate::ledger::HostBookings;
 use crate::outcome::{Change, Outcome, Rejection};
 
-const UNCONFIRMED_EVICTION_REASON: &str =
+pub(super) const UNCONFIRMED_EVICTION_REASON: &str =
     "it may still run this VM: it has not confirmed the end of an evicted placement";
 
 pub(super) struct NewVm<'a> {

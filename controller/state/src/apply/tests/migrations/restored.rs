@@ -9,6 +9,7 @@ use super::*;
 use crate::apply::tests::orphans::orphan_placement;
 use crate::invariants::check_invariants;
 use crate::restore::start_next_incarnation;
+use crate::storage::{PresentDisk, StorageCommand};
 use crate::testing::migration::running;
 use crate::testing::storage::move_volume;
 
@@ -63,6 +64,36 @@ fn vm_that_migrated_since_backup_is_adopted_there() {
     assert_eq!(world.current_assignment(vm).host, host_uid(2));
     assert!(!is_held(&world, vm));
     assert!(!world.cluster.hosts[&host_uid(1)].evictions[0].with_disk);
+}
+
+#[test]
+fn stopped_orphan_is_adopted_only_when_the_former_host_has_removed_its_vm() {
+    let mut world = World::with_migrating_hosts();
+    let vm = world.add_running_vm(1, vm_spec(2, Bytes::mib(64)), 1);
+    world.apply_ok(move_volume("share", VolumeUid(vm.0), "nfs"));
+    world.finish_jobs(true);
+    restore(&mut world);
+    report_migrated(&mut world, vm);
+    first_report(&mut world, 2, Vec::new(), vec![Orphan { vm, name: "default/vm-1".into(), running: false }]);
+    let disk = PresentDisk {
+        volume: VolumeUid(vm.0),
+        expect: ANY,
+        pool: name("nfs"),
+        host: None,
+        id: volume_uid(9).0,
+        device: None,
+        is_standalone: true,
+        provenance: None,
+        tree: None,
+        needed_backup: None,
+    };
+    world.apply_ok(StorageCommand::AdoptDisks { disks: vec![disk] }.into());
+
+    let adopt = || Body::AdoptOrphan { host: host_uid(2), vm, expect: ANY };
+    assert_rejected(&mut world, adopt(), "because of host");
+    let stamp = world.cluster.hosts[&host_uid(1)].evictions[0].stamp;
+    first_report(&mut world, 1, vec![(vm, VmReport::Gone(stamp))], Vec::new());
+    world.apply_ok(adopt());
 }
 
 #[test]
