@@ -472,3 +472,8 @@ fn nodes_newer_than_a_backup_are_adopted_and_replaced() {
     assert_eq!(expect(simulation.guest_cluster()).observed.identity, identity);
     expect(simulation.delete());
 }
+
+#[test]
+fn deleted_founder_that_returns_does_not_disturb_the_restore() {
+    expect(run_random(7_000_708));
+}

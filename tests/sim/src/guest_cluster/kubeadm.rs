@@ -326,12 +326,16 @@ impl Model {
 
     /// Workers go on with the restored cluster. Only a kubelet that starts registers, so one that the backup lacks stays unknown.
     fn restore(&mut self, vm: VmUid, backup: Timestamp) -> Option<Progress> {
-        if !self.balanced().is_empty() {
+        // A founder that was deleted while its host was away may go on for a moment, but no load balancer selects it.
+        let is_selectable = !self.machines[&vm].is_deleted;
+        if is_selectable && !self.balanced().is_empty() {
             self.violations.push("a cluster is restored while the load balancer leads to another".into());
         }
         let (restored, position) =
             (Kubernetes { members: BTreeMap::new(), ..self.backups.get(&backup)?.clone() }, self.clusters.len());
-        for own in self.machines.values_mut().filter(|own| !own.is_control_plane && own.cluster.is_some()) {
+        for own in
+            self.machines.values_mut().filter(|own| is_selectable && !own.is_control_plane && own.cluster.is_some())
+        {
             own.cluster = Some(position);
             own.has_been_down |= !restored.nodes.contains_key(&own.name);
         }
