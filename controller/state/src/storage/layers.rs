@@ -126,7 +126,11 @@ impl Cluster {
                 return Some("a migration still uses its layers".into());
             }
         }
-        let vm = self.vms.get(&self.volumes_in_tree(tree).next()?.holder?)?;
+        let volume = self.volumes_in_tree(tree).next()?;
+        let vm = self.vms.get(&volume.holder?)?;
+        if vm.detaching.iter().any(|device| device.key().volume() == Some(volume.uid())) {
+            return Some(format!("VM {} has not released the volume yet", vm.meta.name));
+        }
         // A job would keep it from being placed, as after a failover.
         if vm.assignment.is_none() {
             return Some(format!("VM {} has no host", vm.meta.name));

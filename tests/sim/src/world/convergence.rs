@@ -245,6 +245,16 @@ impl World {
         }
     }
 
+    /// A paused guest releases no disk. The operator learns from the waiting job that this matters.
+    fn resume_guests_that_hold_up_merges(&mut self, state: &Cluster) {
+        let obstacles: Vec<_> = state.trees_to_merge().filter_map(|tree| state.merge_obstacle(tree)).collect();
+        for vm in state.vms.values().filter(|vm| vm.power.paused) {
+            if obstacles.contains(&format!("VM {} has not released the volume yet", vm.meta.name)) {
+                self.submit(Operation::Resume(Target { name: vm.meta.name.to_string(), ..Target::default() }));
+            }
+        }
+    }
+
     /// Does what only operators may decide: adopts or removes orphans, uncordons hosts, and cancels what waits too long.
     pub(crate) fn act_as_operator(&mut self, faults_ended_at: u64) {
         let state = self.latest_state().clone();
@@ -274,6 +284,7 @@ impl World {
         }
         if self.now > faults_ended_at + OPERATOR_TIMEOUT {
             self.restart_guests_in_the_way(&state);
+            self.resume_guests_that_hold_up_merges(&state);
         }
         if self.now > faults_ended_at + MOVE_TIMEOUT {
             self.give_up_waiting_moves(&state);
