@@ -1,4 +1,4 @@
-//! The devices that a VM has without naming them: those of its instance type, and a virtual function for each SR-IOV NIC.
+//! The devices of a VM: those that it names, those of its instance type, and a virtual function for each SR-IOV NIC.
 
 use berth_model::Name;
 use berth_model::host::DeviceKind;
@@ -6,6 +6,25 @@ use berth_model::vm::{DeviceDemand, NicSpec, VmSpec};
 use berth_state::Cluster;
 
 use crate::error::Error;
+
+/// Any word is a valid name of a class, so only the hosts can show that one is mistyped. A VM may keep what it has.
+pub(crate) fn check_device_classes(
+    view: &Cluster,
+    wanted: &[DeviceDemand],
+    present: &[DeviceDemand],
+) -> Result<(), Error> {
+    for DeviceDemand { kind, .. } in wanted {
+        if kind.class.is_none() || kind.is_for_network() || present.iter().any(|own| own.kind == *kind) {
+            continue;
+        }
+        let mut offered = view.hosts.values().flat_map(|host| &host.inventory.devices);
+        if !offered.any(|device| device.kind == *kind) {
+            return Err(Error::invalid("BE-1007", format!("devices: no host offers the class {kind}"))
+                .hint("name a class from a host's hostd.toml, or vendor and device ID, such as 10de:2204"));
+        }
+    }
+    Ok(())
+}
 
 /// As a plain device, a virtual function would have no VLAN.
 pub(super) fn check_named(devices: &[DeviceDemand]) -> Result<Vec<DeviceDemand>, Error> {
@@ -43,9 +62,10 @@ pub(super) fn set_virtual_functions(view: &Cluster, project: &Name, spec: &mut V
 #[cfg(test)]
 mod tests {
     use berth_model::Bytes;
+    use berth_model::host::PciDevice;
     use berth_model::instancetype::InstanceTypeSpec;
     use berth_model::network::{Addressing, Provider, Transport};
-    use berth_model::testing::{name, operator_actor};
+    use berth_model::testing::{MachineShape, name, operator_actor};
     use berth_state::testing::World;
 
     use super::*;
@@ -79,6 +99,18 @@ mod tests {
         assert!(refusal.contains("devices/a100"), "{refusal}");
         let devices = vec![demand("a100", 1), demand("t4", 4)];
         assert_eq!(create(&mut world, &CreateVm { devices, ..of_type("third") }), None);
+    }
+
+    #[test]
+    fn new_class_must_be_offered_by_a_host() {
+        let (mut world, wanted) = (World::new(), [demand("a100", 1), demand("10de:2204", 1)]);
+        assert_eq!(check_device_classes(&world.cluster, &wanted, &[]).unwrap_err().code, "BE-1007");
+        check_device_classes(&world.cluster, &wanted, &wanted[..1]).unwrap();
+        let mut inventory = MachineShape::with_cores(4).inventory();
+        let (kind, address) = (wanted[0].kind, "0000:3b:00.0".parse().unwrap());
+        inventory.devices.push(PciDevice { address, kind, node: None, iommu_group: Some(1), physical: None });
+        world.add_host(1, inventory);
+        check_device_classes(&world.cluster, &wanted, &[]).unwrap();
     }
 
     #[test]

@@ -62,6 +62,7 @@ pub(crate) use backup_pool::{check_not_withheld, set_copy, set_schedules, set_up
 pub use catalog::{create_instance_type, create_preference, delete_instance_type, delete_preference};
 pub use ceph::CephRequest;
 pub(crate) use ceph::change_ceph;
+pub(crate) use devices::check_device_classes;
 pub use disk::{DiskRequest, attach_disk, detach_disk};
 pub use drain::{BudgetRequest, cancel_drain, create_budget, delete_budget, find_budget, start_drain, update_budget};
 pub use fencing::{SetBmc, UpdateFailover, remove_bmc, set_bmc, suspend_failover, update_failover};

@@ -22,6 +22,7 @@ impl Control {
         let random = self.environment.random();
         self.propose_change(caller, RequiredRight::InProject(Right::VmCreate, &request.project), |view| {
             may_use_secret(view, &caller.actor, request)?;
+            admit::check_device_classes(view, &request.devices, &[])?;
             admit::create_vm(view, request, random, &*self.seal)
         })
         .await
@@ -38,7 +39,16 @@ impl Control {
 
     /// Changes the spec of a VM: any field while it is not placed, afterwards only some.
     pub async fn update_vm(&self, caller: &Caller, target: &Target, request: &UpdateVm) -> Result<Answer, Error> {
-        self.change_stopped_vm(caller, target, |view| admit::update_vm(view, target, request)).await
+        self.change_stopped_vm(caller, target, |view| {
+            let command = admit::update_vm(view, target, request)?;
+            admit::check_device_classes(
+                view,
+                &request.new_values.devices,
+                &admit::find_vm(view, target)?.spec.devices,
+            )?;
+            Ok(command)
+        })
+        .await
     }
 
     pub async fn rename_vm(&self, caller: &Caller, target: &Target, new_name: &str) -> Result<Answer, Error> {

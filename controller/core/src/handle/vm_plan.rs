@@ -53,6 +53,7 @@ impl Control {
         actor: &Actor,
         request: &CreateVm,
     ) -> Result<PlannedVm, Error> {
+        admit::check_device_classes(view, &request.devices, &[])?;
         let body = admit::create_vm(view, request, self.environment.random(), &*self.seal);
         let body = check_allowed(view, actor, body)?;
         let at = self.environment.now();

@@ -101,6 +101,7 @@ async fn invalid_requests_are_rejected_without_changes() {
             "BE-1008",
         ),
         ("binary user data", vm(|spec| spec.user_data = Some(vec![0xff, 0x00])), Code::InvalidArgument, "BE-1008"),
+        ("unknown device class", vm(|spec| spec.devices = vec![device("gpu", 1)]), Code::InvalidArgument, "BE-1007"),
         ("invalid device kind", vm(|spec| spec.devices = vec![device("10de", 1)]), Code::InvalidArgument, "BE-1007"),
         (
             "four billion devices",
