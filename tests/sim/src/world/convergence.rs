@@ -12,7 +12,7 @@ use berth_model::mobility::DrainState;
 use berth_model::vm::{DeviceKey, DomainState, RunStrategy, StopReason, Vm, VmPhase};
 use berth_state::Cluster;
 
-use super::client::Operation;
+use super::client::{Operation, StorageOperation};
 use super::{MEMBER_COUNT, World};
 use crate::history::Scope;
 
@@ -255,6 +255,17 @@ impl World {
         }
     }
 
+    /// A VM whose disks are still to be filled is deleted with that job, once it is stopped.
+    fn give_up_vm(&mut self, state: &Cluster, vm: &Vm) {
+        let target = Target { name: vm.meta.name.to_string(), ..Target::default() };
+        if let Some(stream) = state.job_of_volume(VolumeUid(vm.meta.uid)).filter(|job| job.is_stream()) {
+            self.submit(Operation::Stop(target, true));
+            self.submit(Operation::Storage(StorageOperation::CancelJob(stream.meta.uid)));
+        } else {
+            self.submit(Operation::DeleteVm(target));
+        }
+    }
+
     /// Does what only operators may decide: adopts or removes orphans, uncordons hosts, and cancels what waits too long.
     pub(crate) fn act_as_operator(&mut self, faults_ended_at: u64) {
         let state = self.latest_state().clone();
@@ -279,7 +290,7 @@ impl World {
                 .get(&VolumeUid(vm.meta.uid))
                 .is_some_and(|boot_disk| boot_disk.host.or(boot_disk.storage.next_host).is_some());
             if is_bound && vm.unplaced.is_some() && self.now > faults_ended_at + OPERATOR_TIMEOUT {
-                self.submit(Operation::DeleteVm(Target { name: vm.meta.name.to_string(), ..Target::default() }));
+                self.give_up_vm(&state, vm);
             }
         }
         if self.now > faults_ended_at + OPERATOR_TIMEOUT {

@@ -148,6 +148,10 @@ impl World {
                 .trees
                 .close(&file, Revision(self.hosts[host].machine.domains()[&vm].spec.metadata.stamp.epoch.0));
             self.check_content(volume, &file);
+            // A restored state may still have a disk that was deleted. No host maps its volume again.
+            if self.restored_at > 0 && self.storage.group.is_retired(file.id) {
+                continue;
+            }
             self.storage.open_disks.entry((host, vm)).or_default().insert(volume, OpenDisk { file, is_read_only });
         }
         self.send_traffic(host, vm);

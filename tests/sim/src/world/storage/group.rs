@@ -47,6 +47,10 @@ impl Group {
         self.erasers.retain(|(on, _), _| *on != host);
     }
 
+    pub(super) fn is_retired(&self, volume: Uid) -> bool {
+        self.volumes.get(&volume).is_some_and(|volume| volume.retired_in.is_some())
+    }
+
     fn retired_by(&mut self, turn: Revision) -> impl Iterator<Item = (&Uid, &mut Volume)> {
         self.volumes
             .iter_mut()
