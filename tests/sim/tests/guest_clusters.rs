@@ -477,3 +477,8 @@ fn nodes_newer_than_a_backup_are_adopted_and_replaced() {
 fn deleted_founder_that_returns_does_not_disturb_the_restore() {
     expect(run_random(7_000_708));
 }
+
+#[test]
+fn worker_that_is_outdated_at_the_end_of_its_join_is_drained() {
+    expect(run_random(7_006_707));
+}

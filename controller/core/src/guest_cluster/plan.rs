@@ -305,7 +305,8 @@ impl<'a> Plan<'a> {
             // A control-plane node may be about to become a member.
             let difference = facts
                 .difference(node)
-                .filter(|_| !is_control_plane || node.has_failed || survey.votes(facts.view, node));
+                .filter(|_| !is_control_plane || node.has_failed || survey.votes(facts.view, node))
+                .filter(|_| !self.may_run_pods(node));
             return loss
                 .or(difference)
                 .or_else(|| facts.has_join_expired(node).then(|| "it has not joined in time".into()));
@@ -328,6 +329,13 @@ impl<'a> Plan<'a> {
         let is_overdue = facts.is_long_unready(node) && (is_control_plane || !do_most_fail);
         loss.filter(|_| is_certain || is_overdue)
             .or_else(|| (is_overdue && is_next).then(|| "it was not ready for too long".into()))
+    }
+
+    /// Kubernetes uses a worker as soon as it is ready, before it counts as joined. It then joins first, and gets a drain.
+    fn may_run_pods(&self, joining: &GuestNode) -> bool {
+        !joining.is_control_plane()
+            && !joining.has_failed
+            && self.survey().is_none_or(|survey| survey.is_ready(self.facts.view, joining))
     }
 
     fn continue_departures(&mut self) {
@@ -383,7 +391,8 @@ impl<'a> Plan<'a> {
         let (wanted, staying): (_, Vec<_>) = (self.wanted_count(pool), self.staying(pool).collect());
         let is_current = |node: &GuestNode| !self.outdated.contains_key(&node.name);
         let is_unused = |node: &&&GuestNode| {
-            node.stage == NodeStage::Waiting || node.stage == NodeStage::Joining && !node.is_control_plane()
+            node.stage == NodeStage::Waiting
+                || node.stage == NodeStage::Joining && !node.is_control_plane() && !self.may_run_pods(node)
         };
         // An outdated node has one successor at a time.
         if (staying.iter().filter(|node| is_current(node)).count() > wanted || staying.len() > wanted + 1)
