@@ -273,6 +273,7 @@ impl World {
         let is_paused_without_request = |vm: &&std::sync::Arc<Vm>| {
             !vm.power.paused
                 && self.checker.was_paused(vm.uid())
+                && !self.has_undecided_migration(vm)
                 && vm.observed.as_ref().is_some_and(|observed| observed.state == DomainState::Paused)
         };
         for vm in state.vms.values().filter(is_paused_without_request).collect::<Vec<_>>() {

@@ -5,6 +5,7 @@ use berth_host::backend::BackendError;
 use berth_host::migration::{MigrationAction, Stage};
 use berth_model::VmUid;
 use berth_model::mobility::{DrainState, DrainedVm, MigrationState};
+use berth_model::vm::Vm;
 use berth_state::drains::{DrainCommand, is_settled};
 use berth_state::mobility::MigrationCommand;
 use berth_state::{Cluster, Precondition};
@@ -82,6 +83,12 @@ impl World {
         })
     }
 
+    /// Only a restore of the cluster may leave one.
+    pub(in crate::world) fn has_undecided_migration(&self, vm: &Vm) -> bool {
+        let trouble = vm.observed.as_ref().and_then(|observed| observed.trouble.as_ref());
+        self.restored_at > 0 && trouble.is_some_and(|(reason, _)| reason == "MigrationUndecided")
+    }
+
     /// Long after the last fault, an operator reads what migrations and drains wait for, and gives them up.
     pub(in crate::world) fn give_up_waiting_moves(&mut self, state: &Cluster) {
         // While anything happens, a migration or a drain may be between two reasons.
@@ -109,8 +116,7 @@ impl World {
         }
         // The status of such a VM advises this.
         for vm in state.vms.values() {
-            let trouble = vm.observed.as_ref().and_then(|observed| observed.trouble.as_ref());
-            if self.restored_at > 0 && trouble.is_some_and(|(reason, _)| reason == "MigrationUndecided") {
+            if self.has_undecided_migration(vm) {
                 self.checker.count_event(EventGroup::Migration, "undecided VM stopped");
                 self.submit(Operation::Stop(Target { name: vm.meta.name.to_string(), ..Target::default() }, true));
             }
