@@ -81,7 +81,8 @@ impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
         }
         let (backend, storage) = open(found.cluster().parse()?)?;
         let backend = Arc::new(backend);
-        let (store, ledger) = LedgerStore::open(&config.data_dir, new_host_uid)?;
+        let (store, mut ledger) = LedgerStore::open(&config.data_dir, new_host_uid)?;
+        ledger.recall_arrivals(|vm| storage.as_ref()?.last_arrival(vm));
         let refused = |source| StartError::Listen { address: config.listen, source };
         let listener = TcpListener::bind(config.listen).await.map_err(refused)?;
         let bound = listener.local_addr().map_err(refused)?;

@@ -20,7 +20,7 @@ use berth_model::{BootId, ClusterId, HostUid, Incarnation, Stamp, Term, Uid, VmU
 use crate::clock::Now;
 use crate::device::{Device, devices_of};
 use crate::journal::VmJournal;
-use crate::migration::MigrationJournal;
+use crate::migration::{MigrationJournal, Stage};
 
 /// An accepted entry of the desired set.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -337,6 +337,17 @@ impl Ledger {
 
     pub(crate) fn forget_migration(&mut self, migration: Uid) {
         self.append_record(LedgerRecord::MigrationForgotten(migration));
+    }
+
+    /// Call this at start, with the migration that last brought each VM here according to the markers beside the disks.
+    /// The ledger may be an older copy, by which the host would promise never to run a guest that it has run.
+    pub fn recall_arrivals(&mut self, last_arrival: impl Fn(VmUid) -> Option<Uid>) {
+        for journal in self.migrations.clone().into_values() {
+            let is_waiting = matches!(journal.stage, Stage::Preparing | Stage::Ready);
+            if is_waiting && last_arrival(journal.vm) == Some(journal.migration) {
+                self.set_migration(MigrationJournal { stage: Stage::Finishing, ..journal });
+            }
+        }
     }
 
     /// Call this at start: after a reboot of the machine, times of the previous boot clock are dropped.

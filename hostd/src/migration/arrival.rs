@@ -113,6 +113,9 @@ impl Migrations {
         let Progress::Received(incoming, performed, received_at) = arrival.end() else { return Err(missing()) };
         reached("migration: about to finish");
         let finishing_at = Instant::now();
+        // The guest does not wait for this second record: the first one is in the ledger.
+        let storage = Arc::clone(self.backend.storage());
+        self.runtime.spawn_blocking(move || storage.mark_arrival(vm, migration));
         incoming.finish(&performed.cookie, is_paused)?;
         let waited = u64::try_from(received_at.elapsed().as_millis()).unwrap_or(u64::MAX);
         let downtime = Millis(performed.paused_for_ms.saturating_add(waited));

@@ -9,7 +9,7 @@ use berth_hoststorage::moved;
 use berth_libvirt::{SpareSlots, VolumeFile};
 use berth_model::storage::{DiskLocation, DiskOwner, SnapshotConsistency};
 use berth_model::volume::VolumeSource;
-use berth_model::{Bytes, Revision, VmUid, VolumeUid};
+use berth_model::{Bytes, Revision, Uid, VmUid, VolumeUid};
 
 use super::copy::full_copy;
 use super::outcome::{Result, failure, require};
@@ -103,6 +103,19 @@ impl HostStorage {
             files.push(self.volume_file(&disk)?);
         }
         Ok(files)
+    }
+
+    /// Notes beside the disks that this migration lets the guest continue here.
+    pub(crate) fn mark_arrival(&self, vm: VmUid, migration: Uid) {
+        moved::mark_arrival(self.pools.local().directory(), vm, migration);
+    }
+
+    /// The migration that last brought the VM to this host.
+    pub(crate) fn last_arrival(&self, vm: VmUid) -> Option<Uid> {
+        moved::read_arrival(self.pools.local().directory(), vm).unwrap_or_else(|error| {
+            tracing::warn!(vm.id = %vm, %error, "cannot read whether the VM has arrived, so the ledger alone decides");
+            None
+        })
     }
 
     /// Notes that the guest runs on these disks, so that controllers from a backup can find them.

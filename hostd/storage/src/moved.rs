@@ -1,4 +1,4 @@
-//! Markers at the place that a disk has left.
+//! Markers at the place that a disk has left, or at which a guest has arrived.
 //!
 //! Controllers that were restored from a backup still ask for the disk there. Its marker keeps the host from creating it
 //! again, empty, and may tell where the data is.
@@ -27,9 +27,21 @@ pub fn unmark_vm_leaving(dir: &dyn Notes, vm: VmUid) -> Result<(), StorageError>
     dir.remove(&vm_marker_name(vm))
 }
 
-/// Removes the marker of a deleted VM, and ensures that a moved one has a marker.
+/// Notes that a migration lets the guest continue on this host. An older copy of the host's ledger would deny that.
+pub fn mark_arrival(dir: &dyn Notes, vm: VmUid, migration: Uid) {
+    write(dir, &arrival_marker_name(vm), &migration.to_string());
+}
+
+/// The migration that last brought the VM to this host.
+pub fn read_arrival(dir: &dyn Notes, vm: VmUid) -> Result<Option<Uid>, StorageError> {
+    let content = dir.read(&arrival_marker_name(vm))?;
+    Ok(content.and_then(|content| String::from_utf8_lossy(&content).trim().parse().ok()))
+}
+
+/// Removes the markers of a deleted VM, and ensures that a moved one has a marker.
 pub(crate) fn update_for_removed_vm(dir: &dyn Notes, vm: VmUid) -> Result<(), StorageError> {
     if dir.read(&vm_marker_name(vm))?.is_none() {
+        dir.remove(&arrival_marker_name(vm))?;
         return dir.remove(&marker_name(vm.0));
     }
     if read_place(dir, vm.0)?.is_none() {
@@ -75,6 +87,10 @@ fn marker_name(disk: Uid) -> String {
 
 fn vm_marker_name(vm: VmUid) -> String {
     format!("{vm}.moved-vm")
+}
+
+fn arrival_marker_name(vm: VmUid) -> String {
+    format!("{vm}.moved-here")
 }
 
 fn place_of(file: &DiskFile) -> String {

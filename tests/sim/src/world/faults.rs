@@ -311,6 +311,11 @@ impl World {
                 // Switch off the host that the cluster does not know.
                 let defined =
                     self.latest_state().host_by_name(&self.hosts[duplicate].name).map(|defined| defined.uid());
+                if defined.is_none() {
+                    // Either may still get the name, by a request that is on its way.
+                    self.active_faults.insert(number, active);
+                    return self.schedule_after(1000, Event::EndFault(number));
+                }
                 let switched_off = if defined == Some(self.hosts[duplicate].uid) { host } else { duplicate };
                 if self.hosts[switched_off].is_on {
                     self.lose_power(switched_off);

@@ -210,7 +210,7 @@ impl World {
             return;
         }
         host.daemon_start_count += 1;
-        let ledger = match read_ledger(&host.ledger) {
+        let mut ledger = match read_ledger(&host.ledger) {
             Some(ledger) => {
                 // As in the real daemon, an incomplete record at the end is removed, and a large file is compacted.
                 if host.ledger.len() > COMPACTION_THRESHOLD {
@@ -220,6 +220,7 @@ impl World {
             }
             None => Ledger::new(host.uid),
         };
+        ledger.recall_arrivals(|vm| host.migrations.last_arrivals.get(&vm).copied());
         let identity = Identity {
             name: host.name.clone(),
             address: host.address.clone(),

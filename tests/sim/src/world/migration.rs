@@ -22,13 +22,15 @@ use super::host::HostEvent;
 use crate::bugs::InjectedBug;
 use crate::tally::EventGroup;
 
-/// The migrations of one host. Only `copies` and `outdated` outlive its daemon, as the domains do.
+/// The migrations of one host. Only the first three fields outlive its daemon, as domains and files do.
 #[derive(Debug, Default)]
 pub(super) struct HostMigrations {
     /// Domains that receive a guest, or have sent theirs.
     pub(super) copies: BTreeSet<VmUid>,
     /// Copies whose guest has continued on another host.
     pub(super) outdated: BTreeSet<VmUid>,
+    /// The markers beside the disks: the migration that last brought each VM here.
+    pub(super) last_arrivals: BTreeMap<VmUid, Uid>,
     arrivals: BTreeMap<VmUid, Arrival>,
     transfers: BTreeMap<VmUid, Transfer>,
     /// The hosts that wait for an answer about a promise, each with the start of its daemon.
@@ -105,6 +107,7 @@ impl World {
         let Some(arrival) = self.hosts[target].migrations.arrivals.remove(&vm) else { return };
         let Some((source, paused_at)) = arrival.completed else { return };
         self.checker.count_event(EventGroup::Migration, "guest arrived");
+        self.hosts[target].migrations.last_arrivals.insert(vm, arrival.migration);
         let on_source = &mut self.hosts[source].migrations;
         if on_source.copies.contains(&vm) {
             on_source.outdated.insert(vm);

@@ -345,6 +345,26 @@ fn older_copy_of_the_ledger_ends_no_arrived_guest() {
 }
 
 #[test]
+fn older_copy_of_the_ledger_denies_no_arrival() {
+    let older = Pair::new().sent().target.stored_records;
+    let mut pair = finishing(Pair::new());
+    pair.target.finish_all_work();
+    pair.target.domains.clear();
+    (pair.target.stored_records, pair.target.migration.last_arrival) = (older, Some(migration()));
+    pair.target.reboot(0);
+    pair.run_seconds(3);
+    assert_eq!((pair.state, pair.guests()), (MigrationState::Done, [None, Some(Running)]));
+}
+
+#[test]
+fn arrival_by_an_earlier_migration_crashes_no_guest() {
+    let mut pair = Pair::new().copying();
+    pair.target.migration.last_arrival = Some(vm(1).0);
+    pair.target.reboot(0);
+    assert_stayed(&mut pair, "target has restarted");
+}
+
+#[test]
 fn older_copy_of_the_ledger_continues_no_sent_guest() {
     let older = Pair::new().copying().source.stored_records;
     let mut pair = Pair::new().sent();

@@ -101,8 +101,9 @@ pub(super) struct World {
     pub(super) migration: migration::MigrationSide,
 }
 
-fn start_agent(disk: &[LedgerRecord], boots: u32, now: Now) -> Agent {
-    let ledger = Ledger::replay(disk.iter().cloned()).unwrap_or_else(|| Ledger::new(host()));
+fn start_agent(disk: &[LedgerRecord], last_arrival: Option<berth_model::Uid>, boots: u32, now: Now) -> Agent {
+    let mut ledger = Ledger::replay(disk.iter().cloned()).unwrap_or_else(|| Ledger::new(host()));
+    ledger.recall_arrivals(|_| last_arrival);
     let me = Identity { boot_id: BootId(format!("boot-{boots}")), ..identity() };
     let options = Options::new(vec!["c1".into(), "c2".into(), "c3".into()]);
     Agent::new(me, ledger, options, now, 0)
@@ -111,7 +112,7 @@ fn start_agent(disk: &[LedgerRecord], boots: u32, now: Now) -> Agent {
 impl World {
     pub(super) fn new() -> Self {
         let mut world = Self {
-            agent: start_agent(&[], 0, now_at_millis(0)),
+            agent: start_agent(&[], None, 0, now_at_millis(0)),
             now_millis: 0,
             boot_count: 0,
             stored_records: vec![],
@@ -448,7 +449,12 @@ impl World {
         self.shutdown_requested_at.clear();
         (self.last_scan_started, self.last_successful_scan) = (0, None);
         (self.host_shuts_down, self.vms_shut_down) = (false, false);
-        self.agent = start_agent(&self.stored_records, self.boot_count, now_at_millis(self.now_millis));
+        self.agent = start_agent(
+            &self.stored_records,
+            self.migration.last_arrival,
+            self.boot_count,
+            now_at_millis(self.now_millis),
+        );
         self.send_inventory();
     }
 

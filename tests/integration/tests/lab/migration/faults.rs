@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use berth_integration::{World, wait_until};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{SMALL_VM, host_of, other_host, start_world, wait_until_host_is_empty};
 use crate::DOMAIN_CHANGE_TIMEOUT;
@@ -57,7 +57,16 @@ async fn migration_survives_daemon_crash_at_every_step() {
 }
 
 mod soak {
-    use super::{Side, Victim, run};
+    use super::{Side, Victim, pass_other_points, restore_older_ledger, run, start_world_with_points};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn migration_survives_daemon_with_an_older_ledger() {
+        let world = &start_world_with_points().await;
+        tokio::select! {
+            () = Box::pin(restore_older_ledger(world)) => {}
+            () = pass_other_points(world) => {}
+        }
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn migration_survives_libvirtd_crash_at_every_step() {
@@ -75,14 +84,47 @@ mod soak {
     }
 }
 
-async fn run(victims: &[Victim]) {
-    let world = &start_world().await;
+async fn start_world_with_points() -> World {
+    let world = start_world().await;
     world.add_idle_image().await;
     for host in world.hosts() {
-        fs::create_dir(points_dir(world, &host)).unwrap();
+        fs::create_dir(points_dir(&world, &host)).unwrap();
         world.stop(&host);
-        start_daemon(world, &host);
+        start_daemon(&world, &host);
     }
+    world
+}
+
+/// The guest writes on the target, which then loses the domain and gets its ledger from before the switch.
+async fn restore_older_ledger(world: &World) {
+    berth(world, &format!("vm create {VM} {SMALL_VM}")).await;
+    let domain = format!("berth-{}", crate::uid(&world.api("c1").vm(VM).await.unwrap()));
+    let source = host_of(world, VM).await;
+    let target = other_host(&source);
+    let (begun, finished) = ("migration: begun", "migration-finish");
+    fs::write(stop_file(world, &source, begun), "").unwrap();
+    fs::write(stop_file(world, target, finished), "").unwrap();
+    berth(world, &format!("vm migrate {VM} --no-wait")).await;
+    wait_for_point(world, &source, begun).await;
+    let ledger = world.host(target).path("data/ledger");
+    let older = fs::read(&ledger).unwrap();
+    fs::remove_file(stop_file(world, &source, begun)).unwrap();
+    wait_for_point(world, target, finished).await;
+    fill_disk(world, target, VM, 1, "1M").await;
+
+    world.kill9(target);
+    world.host(target).virsh(&["destroy", &domain]);
+    world.host(target).virsh(&["undefine", &domain]);
+    fs::write(ledger, older).unwrap();
+    world.start(target);
+    assert_eq!(wait_for_end(world).await["state"], "Done");
+    wait_until("the VM runs", SETTLE_TIMEOUT, async || running_since(world).await).await;
+    wait_until_host_is_empty(world, &source).await;
+    assert_disk_has(world, target, 1);
+}
+
+async fn run(victims: &[Victim]) {
+    let world = &start_world_with_points().await;
     let cases = async {
         berth(world, &format!("vm create {VM} {SMALL_VM}")).await;
         let uid = crate::uid(&world.api("c1").vm(VM).await.unwrap());
@@ -129,21 +171,14 @@ impl Case<'_> {
         fs::write(&stop, "").unwrap();
         let _ = fs::remove_file(&point_file);
         berth(world, &format!("vm migrate {VM} --no-wait")).await;
-        wait_until(&format!("the migration is at {point:?}"), DOMAIN_CHANGE_TIMEOUT, async || {
-            point_file.metadata().map(drop).map_err(|error| error.to_string())
-        })
-        .await;
+        wait_for_point(world, self.host(side), point).await;
         let killed = self.strike().await;
         fs::remove_file(stop).unwrap();
         if let Some(process) = killed {
             self.restart(&process);
         }
 
-        let (status, _) = wait_until("the migration has ended", SETTLE_TIMEOUT, async || {
-            let status = berth_json(world, &format!("migration show {VM}")).await["status"].take();
-            if status["state"] == "Done" || status["state"] == "Aborted" { Ok(status) } else { Err(status.to_string()) }
-        })
-        .await;
+        let status = wait_for_end(world).await;
         println!("  {}: {}", status["state"], status["message"]);
         world.lab().heal().unwrap();
         let host = self.host(if status["state"] == "Done" { Side::Target } else { Side::Source });
@@ -197,6 +232,23 @@ impl Case<'_> {
             Victim::Daemon(Side::Source) | Victim::Libvirtd(Side::Source) | Victim::Leader | Victim::Link => false,
         }
     }
+}
+
+async fn wait_for_point(world: &World, host: &str, point: &str) {
+    wait_until(&format!("the migration is at {point:?}"), DOMAIN_CHANGE_TIMEOUT, async || {
+        points_dir(world, host).join(point).metadata().map(drop).map_err(|error| error.to_string())
+    })
+    .await;
+}
+
+/// Returns the status of the migration.
+async fn wait_for_end(world: &World) -> Value {
+    let (status, _) = wait_until("the migration has ended", SETTLE_TIMEOUT, async || {
+        let status = berth_json(world, &format!("migration show {VM}")).await["status"].take();
+        if status["state"] == "Done" || status["state"] == "Aborted" { Ok(status) } else { Err(status.to_string()) }
+    })
+    .await;
+    status
 }
 
 fn points_dir(world: &World, host: &str) -> PathBuf {

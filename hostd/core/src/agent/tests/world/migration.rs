@@ -23,6 +23,8 @@ pub(in crate::agent::tests) struct MigrationSide {
     pub(in crate::agent::tests) has_received: bool,
     /// Whether the guest has ever continued here.
     pub(in crate::agent::tests) has_finished: bool,
+    /// What the marker beside the disks says.
+    pub(in crate::agent::tests) last_arrival: Option<Uid>,
     pub(in crate::agent::tests) promise_answers: Vec<bool>,
     /// Committed, and not yet applied by the test's leader.
     pub(in crate::agent::tests) reports: Vec<MigrationReport>,
