@@ -31,8 +31,8 @@ pub(super) fn to_wire(view: &Cluster, drain: &Drain) -> v1::Drain {
                 reason.or_else(|| (drain.state == DrainState::Done).then(|| "it could not move then".into()))?;
             Some(v1::DrainedVm { project, name, waits_for, ..v1::DrainedVm::default() })
         };
-        if let Some(claim) = view.job_against_drain(drain.host).filter(|_| view.is_drained(drain.host)) {
-            wire.waits_for = claim.reason();
+        if let Some(obstacle) = view.drain_obstacle(drain.host).filter(|_| view.is_drained(drain.host)) {
+            wire.waits_for = obstacle;
         }
         wire.staying = staying.filter_map(to_wire).collect();
         wire.owners = view.hosts[&drain.host].spec.cordoned_by.iter().map(|owner| owner.name().into()).collect();

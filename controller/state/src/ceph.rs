@@ -85,9 +85,9 @@ impl Cluster {
 
     /// Whether Ceph's consent is all that a drain lacks.
     pub fn needs_only_consent_of_ceph(&self, drain: &Drain) -> bool {
-        let waits_for_job = !self.ceph_depends_on(drain.host) || self.job_against_drain(drain.host).is_some();
+        let has_other_wait = !self.ceph_depends_on(drain.host) || self.drain_obstacle(drain.host).is_some();
         drain.state == DrainState::Running
-            && !(self.has_claims() && waits_for_job)
+            && !(self.has_claims() && has_other_wait)
             && !drain.waits_for.is_empty()
             && self.absence_unknown_to_ceph(drain.host).is_none()
     }

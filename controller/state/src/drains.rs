@@ -18,7 +18,7 @@ use berth_model::vm::{DomainState, RunStrategy, Vm};
 use berth_model::{HostUid, Millis, Name, Timestamp, Uid, VmUid};
 
 use crate::apply::{current_observation, is_confirmed_down};
-use crate::claims::{Claim, Operation};
+use crate::claims::Operation;
 use crate::mobility::involves;
 use crate::{Body, Change, Cluster, ObjectVersions, Precondition};
 
@@ -205,9 +205,20 @@ impl Cluster {
             .is_some_and(|drain| drain.state == DrainState::Running && entry_position(drain, vm).is_some())
     }
 
-    /// The first job that keeps a host from being drained.
-    pub fn job_against_drain(&self, host: HostUid) -> Option<Claim<'_>> {
-        self.has_claims().then(|| self.jobs_on_host(host).find(|claim| claim.holds_up(Operation::Drain)))?
+    /// The first job or orphan that keeps a host from being drained, as a clause about the host.
+    pub fn drain_obstacle(&self, host: HostUid) -> Option<String> {
+        if !self.has_claims() {
+            return None;
+        }
+        let job = self.jobs_on_host(host).find(|claim| claim.holds_up(Operation::Drain));
+        job.map(|claim| claim.reason()).or_else(|| self.orphan_against_drain(host))
+    }
+
+    /// Names an orphan that runs on a host. Nothing can move it, and nothing would start it again after a reboot.
+    pub fn orphan_against_drain(&self, host: HostUid) -> Option<String> {
+        let host = self.hosts.get(&host).filter(|host| host.liveness == Liveness::Alive)?;
+        let orphan = host.orphans.iter().find(|orphan| orphan.running)?;
+        Some(format!("the orphan {} runs on {}; adopt or remove it", orphan.vm, host.meta.name))
     }
 
     /// Whether a drain that is done still moves the VMs that are started on its host.
@@ -358,10 +369,8 @@ impl Cluster {
     }
 
     fn wait_of_empty_host(&self, drain: &Drain) -> String {
-        match self.job_against_drain(drain.host).filter(|_| !drain.is_partial) {
-            Some(claim) => claim.reason(),
-            None => self.wait_for_ceph(drain),
-        }
+        let obstacle = self.drain_obstacle(drain.host).filter(|_| !drain.is_partial);
+        obstacle.unwrap_or_else(|| self.wait_for_ceph(drain))
     }
 
     /// Ends the evacuation of a VM if it is over. Returns whether the VM must be started again.

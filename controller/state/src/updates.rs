@@ -206,7 +206,7 @@ impl Updates {
 impl Cluster {
     /// Whether a drain has emptied this host, and nothing has come back.
     pub fn is_ready_for_update(&self, host: HostUid) -> bool {
-        self.is_drained(host) && self.vms_that_need(host).next().is_none() && self.job_against_drain(host).is_none()
+        self.is_drained(host) && self.vms_that_need(host).next().is_none() && self.drain_obstacle(host).is_none()
     }
 
     /// Why the last rollout cannot be reversed now.

@@ -162,6 +162,8 @@ fn check_outcome(drain: &DrainView) -> Result<(), Failure> {
         return Err(failure.note(single_line(&drain.status.waits_for)).hint(
             if drain.status.waits_for.contains("Ceph") {
                 "see 'berth ceph status', and repeat the command"
+            } else if drain.status.waits_for.starts_with("the orphan") {
+                "see 'berth host orphans', and repeat the command"
             } else {
                 "see 'berth job list', and repeat the command"
             },

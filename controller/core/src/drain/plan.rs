@@ -66,6 +66,7 @@ pub fn plan(current: &Cluster, host: &Host, voters: &[Voter]) -> DrainPlan {
     }
     let mut warnings: Vec<String> = majority_warning(view, host, voters).into_iter().collect();
     warnings.extend(stopped_vms_warning(host, &staying));
+    warnings.extend(current.orphan_against_drain(host.uid()));
     let fills = fills_on(current, host).map(|job| current.claim_of_job(job));
     warnings.extend(current.jobs_on_host(host.uid()).chain(fills).filter_map(|claim| {
         let Owner::Job(job) = claim.owner else { return None };

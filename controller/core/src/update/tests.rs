@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use berth_model::testing::{NOW, host_uid, name, vm_spec};
+use berth_model::testing::{NOW, host_uid, name, vm_spec, vm_uid};
 use berth_model::update::{MachineStage, OrderProgress, RolloutState, System, UpdateMethod, UpdateSpec};
 use berth_model::{Bytes, Condition, ConditionStatus, Incarnation, Millis, Uid};
 use berth_state::restore::start_next_incarnation;
 use berth_state::testing::World;
+use berth_state::testing::drain::report_orphan_command;
 use berth_state::testing::migration::migrating_inventory;
 use berth_state::updates::{MachineStep, RolloutAction, UpdateCommand};
 use berth_state::{Body, HostPatch, Precondition};
@@ -117,6 +118,27 @@ fn host_with_a_vm_is_not_updated_and_a_pause_frees_it() {
     rig.world.apply_ok(steer(RolloutAction::Pause));
     rig.rounds(2);
     assert_eq!(rig.first(), (MachineStage::Pending, false));
+}
+
+#[test]
+fn host_with_a_running_orphan_is_not_updated() {
+    let mut rig = Rig::new(3);
+    rig.world.apply_ok(report_orphan_command(1, vm_uid(7), true));
+    rig.start();
+    rig.rounds(4);
+    assert_eq!(rig.first(), (MachineStage::Draining, true));
+    assert!(rig.world.cluster.updates.machines[&0].message.contains("adopt or remove"));
+}
+
+#[test]
+fn orphan_is_not_adopted_during_the_update() {
+    let mut rig = Rig::new(3);
+    rig.world.apply_ok(report_orphan_command(1, vm_uid(7), false));
+    rig.start();
+    rig.rounds(2);
+    let adopt = Body::AdoptOrphan { host: host_uid(1), vm: vm_uid(7), expect: Precondition::default() };
+    let refusal = rig.world.apply_rejected(adopt).to_string();
+    assert!(refusal.contains("is being updated"), "{refusal}");
 }
 
 #[test]

@@ -17,7 +17,7 @@ use berth_model::vm::{
 };
 use berth_model::{Bytes, Epoch, HostUid, Meta, Name, Stamp, Timestamp, VmUid, VolumeUid};
 
-use super::{check_revision, hotplug, network, storage, vm, volume};
+use super::{check_revision, drain, hotplug, network, stays_down, storage, vm, volume};
 use crate::claims::{self, Operation};
 use crate::cluster::Cluster;
 use crate::command::Precondition;
@@ -106,6 +106,15 @@ fn check_former_hosts(cluster: &Cluster, host: HostUid, uid: VmUid) -> Result<()
     Ok(())
 }
 
+/// An adopted VM may start at once, and the update may reboot its host at any moment.
+fn check_not_being_updated(cluster: &Cluster, host: &Host) -> Result<(), Rejection> {
+    if cluster.has_claims() && cluster.claims_on_host(host).any(|claim| claim.operation == Operation::Rollout) {
+        let (name, reason) = (host.meta.name.to_string(), "it is being updated; try again afterwards".into());
+        return Err(Rejection::PlacementBlockedByHost { name, reason });
+    }
+    Ok(())
+}
+
 fn adopt_unplaced(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
@@ -124,6 +133,7 @@ fn adopt_unplaced(
         let name = existing.meta.name.to_string();
         return if done { Ok(Outcome::Vm(uid)) } else { Err(Rejection::OrphanVmExists { vm: uid, name }) };
     }
+    check_not_being_updated(cluster, &target)?;
     // Only an orphan that runs has kept the former host of its VM from beginning a start.
     if !orphan.running && cluster.remembers_evictions() {
         check_former_hosts(cluster, host, uid)?;
@@ -184,7 +194,11 @@ fn adopt_unplaced(
     }
     cluster.remove_orphan_placement(host, uid);
     volume::readopt_volumes(cluster, changes, at, host, &mut adopted, &placement.disks);
+    let runs_there = orphan.running || !stays_down(&adopted);
     place_vm(cluster, changes, at, host, adopted, placement.resources.clone());
+    if runs_there {
+        drain::note_start_in_place(cluster, changes, host);
+    }
     Ok(Outcome::Vm(uid))
 }
 

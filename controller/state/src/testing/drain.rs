@@ -1,7 +1,9 @@
 //! The commands of drains and budgets.
 
+use berth_model::host::Orphan;
 use berth_model::mobility::{BudgetLimit, Drain, DrainedVm};
 use berth_model::placement::Selector;
+use berth_model::session::Report;
 use berth_model::testing::{host_uid, name};
 use berth_model::{Millis, Name, VmUid};
 
@@ -37,4 +39,10 @@ impl World {
     pub fn drained_vm(&self, host: u32, vm: VmUid) -> &DrainedVm {
         self.drain(host).remaining.iter().find(|entry| entry.vm == vm).expect("the drain lists the VM")
     }
+}
+
+/// A host reports this VM as its only orphan.
+pub fn report_orphan_command(host: u32, vm: VmUid, running: bool) -> Body {
+    let orphans = Some(vec![Orphan { vm, name: "default/lost".into(), running }]);
+    super::report_host_command(host, Report { orphans, ..Report::default() })
 }

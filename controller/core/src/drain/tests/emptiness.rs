@@ -2,8 +2,10 @@
 
 use berth_model::host::Host;
 use berth_model::placement::{RuleStrength, TopologyKey, VmAffinity};
+use berth_model::testing::vm_uid;
 use berth_model::vm::VmPhase;
 use berth_state::storage::SnapshotSource;
+use berth_state::testing::drain::report_orphan_command;
 use berth_state::testing::network::{app, set_app};
 use berth_state::testing::report_condition_command;
 use berth_state::testing::storage::create_snapshot;
@@ -64,6 +66,18 @@ fn drain_waits_for_the_job_of_a_stopped_vm() {
     rig.lead();
     assert!(rig.world.drain(1).waits_for.contains("create snapshot copy"), "{:?}", rig.world.drain(1));
     rig.world.finish_jobs(true);
+    rig.lead();
+    assert_eq!(rig.world.drain(1).state, DrainState::Done);
+}
+
+#[test]
+fn drain_waits_for_an_orphan_that_runs() {
+    let mut rig = Rig::with_hosts(2);
+    rig.world.apply_ok(report_orphan_command(1, vm_uid(7), true));
+    rig.world.apply_ok(start_drain(1));
+    rig.lead();
+    assert!(rig.world.drain(1).waits_for.starts_with("the orphan"), "{:?}", rig.world.drain(1));
+    rig.world.apply_ok(report_orphan_command(1, vm_uid(7), false));
     rig.lead();
     assert_eq!(rig.world.drain(1).state, DrainState::Done);
 }

@@ -10,6 +10,7 @@ use berth_model::{Bytes, Epoch, HostUid, Incarnation, Name, Stamp, VmUid};
 use crate::command::{Body, Precondition};
 use crate::ledger::Shortage;
 use crate::outcome::{Outcome, Rejection};
+use crate::testing::drain::{report_orphan_command, start_drain};
 use crate::testing::{World, delete_vm_command, report_host_command};
 
 const ORPHAN_VM_NUMBER: u128 = 7;
@@ -101,6 +102,19 @@ fn adopting_or_removing_orphan_ends_its_eviction() {
         assert!(world.cluster.hosts[&host].evictions.is_empty());
         assert_eq!(crate::invariants::check_invariants(&world.cluster), Vec::<String>::new());
     }
+}
+
+#[test]
+fn adopted_orphan_that_starts_ends_the_drain_of_its_host() {
+    let (mut world, host) = (World::with_migrating_hosts(), host_uid(1));
+    let inventory = &world.cluster.hosts[&host].inventory;
+    let resources = testing::resources(inventory, &vm_spec(2, Bytes::mib(64)), [2, 3], 0);
+    world.apply_ok(report_orphan_command(1, orphan_vm_uid(), false));
+    world.apply_ok(Body::NoteHoldings { host, orphan_placements: vec![orphan_placement(resources)] });
+    world.apply_ok(start_drain(1));
+    assert!(world.cluster.is_drained(host));
+    world.apply_ok(adopt_orphan(host));
+    assert!(!world.cluster.is_drained(host));
 }
 
 #[test]
