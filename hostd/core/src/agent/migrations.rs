@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_model::mobility::MigrationReport;
+use berth_model::session::DesiredVm;
 use berth_model::{Name, Uid, VmUid};
 
 use super::{Agent, LogEvent, Output, StepResult, earliest};
@@ -14,6 +15,10 @@ use crate::migration::{
 };
 use crate::plan;
 use crate::step::Step;
+
+const UNDECIDED: &str = "MigrationUndecided";
+const UNKNOWN_MIGRATION: &str = "the controllers and this host have lost a migration after which the guest may run on another \
+                                 host; do not resume it, but look for an orphan, or stop the VM and start it again";
 
 /// What the migrations need once the ledger is on disk.
 #[derive(Debug, Default)]
@@ -268,7 +273,11 @@ impl Agent {
     /// Reason and message for a VM whose guest was sent to another host, if no order will tell what became of it.
     pub(super) fn undecided_migration_note(&self, entry: &LedgerEntry) -> Option<(String, String)> {
         let LedgerEntry::Present(desired_vm) = entry else { return None };
-        let sent = self.ledger.migrations_of(entry.vm()).find(|journal| self.may_have_sent(journal))?;
+        let Some(sent) = self.ledger.migrations_of(entry.vm()).find(|journal| self.may_have_sent(journal)) else {
+            return self
+                .is_paused_by_unknown_migration(desired_vm)
+                .then(|| (UNDECIDED.into(), UNKNOWN_MIGRATION.into()));
+        };
         if desired_vm.migration.as_ref().is_some_and(|order| order.migration == sent.migration) {
             return None;
         }
@@ -277,7 +286,19 @@ impl Agent {
              confirms that it does not; otherwise look for an orphan there, or stop the VM and start it again",
             sent.peer.name
         );
-        Some(("MigrationUndecided".into(), message))
+        Some((UNDECIDED.into(), message))
+    }
+
+    /// That happens if both the controllers' state and the ledger were replaced by older copies.
+    fn is_paused_by_unknown_migration(&self, desired_vm: &DesiredVm) -> bool {
+        let vm = desired_vm.placed.vm;
+        let is_held = matches!(self.sighting(vm), Sighting::Active(domain) if domain.is_held_by_migration);
+        let is_known = self.ledger.migrations_of(vm).any(|journal| journal.stage.controls_domain());
+        is_held
+            && !is_known
+            && desired_vm.migration.is_none()
+            && !desired_vm.power.paused
+            && !self.storage_jobs.contains_key(&vm)
     }
 
     /// Whether a pause of the VM's domain is only a part of its migration, and so nothing that its owner needs to know.

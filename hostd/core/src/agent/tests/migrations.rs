@@ -454,6 +454,18 @@ fn after_a_restore_the_target_promises() {
 }
 
 #[test]
+fn migration_that_nobody_remembers_is_undecided() {
+    let older = Pair::new().source.stored_records;
+    let mut pair = Pair::new().sent();
+    restore(&mut pair);
+    pair.source.stored_records = older;
+    pair.source.kill_and_restart_daemon(0);
+    pair.source.run_until_idle();
+    assert_eq!(pair.guests()[0], Some(Paused));
+    assert_eq!(observed(&pair.source).trouble.as_ref().unwrap().0, "MigrationUndecided");
+}
+
+#[test]
 fn undecided_guest_is_ended_by_a_stop_or_a_removal() {
     let mut pair = Pair::new().sent();
     pair.desired.power.off = true;
