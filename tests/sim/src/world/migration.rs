@@ -41,6 +41,10 @@ impl HostMigrations {
     pub(super) fn is_sending(&self, vm: VmUid) -> bool {
         self.transfers.contains_key(&vm)
     }
+
+    pub(super) fn forget_arrival(&mut self, vm: VmUid) {
+        self.arrivals.remove(&vm);
+    }
 }
 
 /// A migration that the target accepts.
@@ -70,18 +74,14 @@ impl World {
         // The daemon closes its streams before it calls libvirt.
         match action {
             MigrationAction::Stay { .. } | MigrationAction::Release => self.break_transfer(host, vm),
-            MigrationAction::Discard => drop(self.hosts[host].migrations.arrivals.remove(&vm)),
+            MigrationAction::Discard => self.hosts[host].migrations.forget_arrival(vm),
             MigrationAction::Prepare { .. }
             | MigrationAction::Finish { .. }
             | MigrationAction::Send { .. }
             | MigrationAction::Pause
             | MigrationAction::AskForPromise { .. } => {}
         }
-        let result = self.change_domain(host, vm, |machine| machine.execute(step, Some(wall)));
-        if result.is_err() && matches!(action, MigrationAction::Finish { .. }) {
-            self.hosts[host].migrations.arrivals.remove(&vm);
-        }
-        result?;
+        self.change_domain(host, vm, |machine| machine.execute(step, Some(wall)))?;
         match action {
             MigrationAction::Prepare { spec, order } => {
                 let arrival = Arrival {
@@ -122,6 +122,10 @@ impl World {
     fn copy_becomes_guest(&mut self, host: usize, vm: VmUid) {
         self.hosts[host].migrations.copies.remove(&vm);
         self.track_guest(host, vm);
+        if let Some(domain) = self.hosts[host].machine.domains().get(&vm).filter(|domain| domain.state.is_active()) {
+            let devices = domain.spec.devices.clone();
+            self.check_nic_addresses(vm, &devices);
+        }
         self.send_domain_event(host);
     }
 
@@ -194,13 +198,14 @@ impl World {
     pub(super) fn interrupt_migrations(&mut self, host: usize) {
         let migrations = &mut self.hosts[host].migrations;
         migrations.promise_requests.clear();
-        let arrivals = std::mem::take(&mut migrations.arrivals);
+        let mut affected = migrations.copies.clone();
+        affected.extend(std::mem::take(&mut migrations.arrivals).into_keys());
         let leaving: Vec<_> = migrations.transfers.keys().copied().collect();
         for vm in leaving {
             self.fail_transfer(host, vm, "the connection to libvirt broke");
         }
         self.hosts[host].machine.lose_daemon();
-        for vm in arrivals.into_keys() {
+        for vm in affected {
             self.track_guest(host, vm);
         }
     }

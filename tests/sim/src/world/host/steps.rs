@@ -93,6 +93,10 @@ impl World {
         let Some(task) = self.hosts[number].running_steps.remove(&vm) else { return };
         let fails = self.hosts[number].failing_step_faults > 0 && self.rng.chance(40);
         let outcome = if fails { self.fail_step(number, &task) } else { self.execute_step(number, &task) };
+        if is_finish(&task.step) {
+            // The daemon drops the streams of a migration even if it cannot finish it.
+            self.hosts[number].migrations.forget_arrival(vm);
+        }
         self.feed_agent_if_current(number, daemon_start, Input::Executed(vm, outcome));
         while self.hosts[number].running_steps.len() < MAX_CONCURRENT_STEPS {
             let host = &mut self.hosts[number];
@@ -105,12 +109,6 @@ impl World {
     fn fail_step(&mut self, number: usize, task: &PendingStep) -> StepResult {
         let message = "injected by the simulation".to_owned();
         let operation = format!("the step {}", task.step.name());
-        if matches!(&task.step, Step::Migration { action, .. } if matches!(**action, MigrationAction::Finish { .. }))
-            && !self.hosts[number].machine.is_active(task.step.vm())
-        {
-            // The daemon drops the streams of a migration even if it cannot finish it.
-            return self.execute_step(number, task);
-        }
         if self.rng.chance(50) {
             self.checker.count_event(EventGroup::Other, "step failed");
             return StepResult::Failed(BackendError::Failed { reason: "StartFailed", operation, message });
@@ -256,7 +254,7 @@ impl World {
 
     /// Checks that no other running guest has the addresses of a VM's new NICs. After a restore, the older state may assign
     /// addresses again that were assigned after the backup.
-    fn check_nic_addresses(&mut self, vm: VmUid, devices: &[Device]) {
+    pub(in crate::world) fn check_nic_addresses(&mut self, vm: VmUid, devices: &[Device]) {
         if !self.settings.is_thorough || self.restored_at > 0 {
             return;
         }
@@ -266,7 +264,10 @@ impl World {
         };
         let running =
             self.hosts.iter().flat_map(|host| host.machine.domains().iter().map(move |existing| (host, existing)));
-        let others = running.filter(|(host, (other, _))| **other != vm && host.machine.is_active(**other));
+        // The paused copy of a migration sends nothing. It is checked when it continues.
+        let others = running.filter(|(host, (other, _))| {
+            **other != vm && host.machine.is_active(**other) && !host.migrations.copies.contains(other)
+        });
         let existing: Vec<_> =
             others.flat_map(|(_, (other, domain))| domain.spec.nics().map(move |(_, nic)| (*other, nic))).collect();
         let is_same = |(network, address): (NetworkUid, NicAddress), nic: &HostNic| {
