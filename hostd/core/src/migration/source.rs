@@ -42,6 +42,11 @@ pub(super) fn decide_settling(case: &Case<'_>, departure: impl FnOnce() -> Readi
         (MigrationState::Aborting, Sighting::Active(domain)) if domain.is_held_by_migration => {
             return stay(ABORTED.into());
         }
+        // Until the leader has answered, the order may be from an older copy of the ledger, and the migration further on.
+        (_, Sighting::Unknown) if !case.has_start_lease => return Decision::Wait(None),
+        (_, Sighting::Active(domain)) if domain.is_held_by_migration && !case.has_start_lease => {
+            return Decision::Wait(None);
+        }
         _ => {}
     }
     if let Some(reason) = reason_to_stay(case, order) {

@@ -277,6 +277,12 @@ impl World {
     }
 
     pub(super) fn end_fault(&mut self, number: usize) {
+        if let Some(ActiveFault::Data(host, ..) | ActiveFault::Duplicate(host, _)) = self.active_faults.get(&number)
+            && self.latest_state().host_by_name(&self.hosts[*host].name).is_none()
+        {
+            // The operator keeps the identity that has the name, and either may still get it.
+            return self.schedule_after(1000, Event::EndFault(number));
+        }
         let Some(active) = self.active_faults.remove(&number) else { return };
         let Fault { kind, duration, .. } = self.faults[number];
         self.checker.record_event(format_args!("end of fault {}", kind.name()));
@@ -311,11 +317,6 @@ impl World {
                 // Switch off the host that the cluster does not know.
                 let defined =
                     self.latest_state().host_by_name(&self.hosts[duplicate].name).map(|defined| defined.uid());
-                if defined.is_none() {
-                    // Either may still get the name, by a request that is on its way.
-                    self.active_faults.insert(number, active);
-                    return self.schedule_after(1000, Event::EndFault(number));
-                }
                 let switched_off = if defined == Some(self.hosts[duplicate].uid) { host } else { duplicate };
                 if self.hosts[switched_off].is_on {
                     self.lose_power(switched_off);

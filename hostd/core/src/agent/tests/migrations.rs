@@ -378,6 +378,19 @@ fn older_copy_of_the_ledger_continues_no_sent_guest() {
 }
 
 #[test]
+fn ledger_from_before_the_transfer_waits_for_the_present_order() {
+    let mut pair = Pair::new().sent();
+    let is_sending = |record: &_| matches!(record, LedgerRecord::Migration(journal) if journal.stage == Stage::Sending);
+    let kept = pair.source.stored_records.iter().position(is_sending).unwrap();
+    pair.source.stored_records.truncate(kept);
+    pair.source.kill_and_restart_daemon(0);
+    pair.source.finish_all_work();
+    assert_eq!(pair.source.stored_stage(migration()), Some(Stage::Settling));
+    pair.enter(MigrationState::Aborting);
+    assert_stayed(&mut pair, "");
+}
+
+#[test]
 fn older_copy_of_the_ledger_ends_no_continued_guest() {
     let mut pair = Pair::new().sent();
     let older = pair.source.stored_records.clone();
