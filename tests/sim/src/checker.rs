@@ -421,6 +421,9 @@ impl Checker {
             }
         } else if !self.requested_deletions.contains(&vm) {
             self.record_violation("acknowledged changes are kept", format_args!("{vm} disappeared without a request"));
+        } else if let Some(commands) = self.vm_commands.get_mut(&vm) {
+            // A VM that is created from a backup of this one may get its UID, and has a run of its own.
+            commands.starts = 0;
         }
         let (old, new) = (before.and_then(|vm| vm.assignment.as_ref()), after.and_then(|vm| vm.assignment.as_ref()));
         if let Some(new) = new.filter(|new| old.is_none_or(|old| old.epoch != new.epoch)) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_model::mobility::MigrationReport;
+use berth_model::mobility::{MigrationReport, MigrationRole};
 use berth_model::session::DesiredVm;
 use berth_model::{Name, Uid, VmUid};
 
@@ -72,6 +72,8 @@ impl Agent {
             if !has_advanced {
                 return plan;
             }
+            // The reported placements of orphans depend on the stages.
+            self.has_changes = true;
         }
     }
 
@@ -261,6 +263,13 @@ impl Agent {
     /// Whether a domain of this VM can only be one that has not arrived yet; see [`migration::is_awaited`].
     pub(super) fn is_awaited(&self, entry: &LedgerEntry) -> bool {
         migration::is_awaited(entry, self.ledger.migrations_of(entry.vm()))
+    }
+
+    /// Whether this host knows of an orphan only as the target of a migration that has not brought its guest.
+    pub(super) fn has_not_arrived(&self, orphaned: &DesiredVm) -> bool {
+        let order = orphaned.migration.as_ref().filter(|order| order.role == MigrationRole::Target);
+        let journal = order.and_then(|order| self.ledger.migrations().get(&order.migration));
+        journal.is_some_and(|journal| !matches!(journal.stage, Stage::Arrived | Stage::Lost { .. }))
     }
 
     /// A stage that this daemon has read from disk may be behind the transfer.

@@ -123,7 +123,9 @@ impl Agent {
     /// The remembered placements of the reported orphans.
     fn orphan_placements(&self) -> Vec<PlacedVm> {
         let listed = self.orphans.iter().flatten();
-        listed.filter_map(|orphan| self.ledger.orphaned().get(&orphan.vm)).map(DesiredVm::to_placed_vm).collect()
+        let remembered = listed.filter_map(|orphan| self.ledger.orphaned().get(&orphan.vm));
+        // Without a placement, nobody can adopt a domain whose guest is still on the source.
+        remembered.filter(|desired_vm| !self.has_not_arrived(desired_vm)).map(DesiredVm::to_placed_vm).collect()
     }
 
     /// Recomputes the reported state of VMs and orphans. If the domains cannot be scanned, the previous state is kept.

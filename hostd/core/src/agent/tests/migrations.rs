@@ -467,6 +467,16 @@ fn after_a_restore_the_target_promises() {
 }
 
 #[test]
+fn after_a_restore_only_an_arrived_guest_can_be_adopted() {
+    for has_arrived in [false, true] {
+        let mut pair = if has_arrived { finishing(Pair::new()) } else { Pair::new().sent() };
+        restore(&mut pair);
+        pair.target.run_until_idle();
+        assert_eq!(pair.target.adoptable_orphans.contains(&vm(1)), has_arrived);
+    }
+}
+
+#[test]
 fn migration_that_nobody_remembers_is_undecided() {
     let older = Pair::new().source.stored_records;
     let mut pair = Pair::new().sent();

@@ -80,6 +80,8 @@ pub(super) struct World {
     /// The leader's view of the VMs, from committed reports.
     pub(super) reported_vms: BTreeMap<VmUid, VmReport>,
     pub(super) orphans: Vec<Orphan>,
+    /// The orphans whose placement was ever reported, which an adoption needs.
+    pub(super) adoptable_orphans: Vec<VmUid>,
     /// VMs with a step in progress.
     busy_vms: BTreeSet<VmUid>,
     /// For each VM, the number of the last scan that began before its last step ended, other than a step that only prepared
@@ -128,6 +130,7 @@ impl World {
             next_epoch: 1,
             reported_vms: BTreeMap::new(),
             orphans: vec![],
+            adoptable_orphans: vec![],
             busy_vms: BTreeSet::new(),
             last_stale_scan: BTreeMap::new(),
             last_scan_started: 0,
@@ -346,6 +349,7 @@ impl World {
             }
             self.migration.reports.extend(report.migrations);
             self.orphans = report.orphans.unwrap_or_else(|| self.orphans.clone());
+            self.adoptable_orphans.extend(report.orphan_placements.iter().map(|placement| placement.vm));
             for (vm, reported) in report.vms {
                 if matches!(reported, VmReport::Gone(_))
                     && matches!(self.desired_set.get(&vm), Some(DesiredEntry::Absent(_)))
