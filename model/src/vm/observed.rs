@@ -110,6 +110,8 @@ impl Observed {
     /// Reason of the trouble of a QEMU that cannot end yet, but never runs again, and whose pool refuses its writes as soon
     /// as another host has its disks.
     pub const LOCKED_OUT_REASON: &str = "LockedOut";
+    /// Reason of the trouble of a paused guest that was sent to another host, and may run there.
+    pub const UNDECIDED_REASON: &str = "MigrationUndecided";
 
     pub fn has_trouble(&self, reason: &str) -> bool {
         self.trouble.as_ref().is_some_and(|(found, _)| found == reason)

@@ -222,6 +222,12 @@ pub(super) fn resume(
     if !vm.power.paused && !is_paused {
         return Err(invalid_vm_state_error(&vm, "resumed", "it is not paused"));
     }
+    let is_undecided =
+        current_observation(&vm).is_some_and(|observed| observed.has_trouble(Observed::UNDECIDED_REASON));
+    if is_undecided && !vm.power.paused && cluster.has_claims() {
+        let reason = "a migration is undecided, so it may run on another host; 'berth vm show' tells what to do";
+        return Err(invalid_vm_state_error(&vm, "resumed", reason));
+    }
     claims::check(cluster.claims_on_vm(uid), Operation::Control)?;
     vm.power.paused = false;
     vm.power.resume_count = vm.power.resume_count.saturating_add(1);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_model::mobility::{MigrationReport, MigrationRole};
 use berth_model::session::DesiredVm;
+use berth_model::vm::Observed;
 use berth_model::{Name, Uid, VmUid};
 
 use super::{Agent, LogEvent, Output, StepResult, earliest};
@@ -16,9 +17,8 @@ use crate::migration::{
 use crate::plan;
 use crate::step::Step;
 
-const UNDECIDED: &str = "MigrationUndecided";
 const UNKNOWN_MIGRATION: &str = "the controllers and this host have lost a migration after which the guest may run on another \
-                                 host; do not resume it, but look for an orphan, or stop the VM and start it again";
+                                 host; look for an orphan, or stop the VM and start it again";
 
 /// What the migrations need once the ledger is on disk.
 #[derive(Debug, Default)]
@@ -285,7 +285,7 @@ impl Agent {
         let Some(sent) = self.ledger.migrations_of(entry.vm()).find(|journal| self.may_have_sent(journal)) else {
             return self
                 .is_paused_by_unknown_migration(desired_vm)
-                .then(|| (UNDECIDED.into(), UNKNOWN_MIGRATION.into()));
+                .then(|| (Observed::UNDECIDED_REASON.into(), UNKNOWN_MIGRATION.into()));
         };
         if desired_vm.migration.as_ref().is_some_and(|order| order.migration == sent.migration) {
             return None;
@@ -295,7 +295,7 @@ impl Agent {
              confirms that it does not; otherwise look for an orphan there, or stop the VM and start it again",
             sent.peer.name
         );
-        Some((UNDECIDED.into(), message))
+        Some((Observed::UNDECIDED_REASON.into(), message))
     }
 
     /// That happens if both the controllers' state and the ledger were replaced by older copies.

@@ -18,6 +18,7 @@ const PROMISE_INTERVAL: Millis = Millis::seconds(2);
 
 /// Empty, because the controllers know why they have aborted a migration.
 const ABORTED: &str = "";
+const EARLIER_IS_UNDECIDED: &str = "an earlier migration of the VM is undecided; stop the VM, and start it again";
 
 pub(super) fn decide_settling(case: &Case<'_>, departure: impl FnOnce() -> Readiness<()>) -> Decision {
     let Some(order) = case.order() else { return Decision::Forget };
@@ -30,9 +31,7 @@ pub(super) fn decide_settling(case: &Case<'_>, departure: impl FnOnce() -> Readi
     }
     let stayed = |reason| Decision::Enter(Stage::Stayed { reason });
     match case.earlier_stage {
-        Some(Stage::Sent) => {
-            return stayed("an earlier migration of the VM is undecided; stop the VM, and start it again".into());
-        }
+        Some(Stage::Sent) => return stayed(EARLIER_IS_UNDECIDED.into()),
         Some(_) => return Decision::Wait(None),
         None => {}
     }
@@ -47,6 +46,8 @@ pub(super) fn decide_settling(case: &Case<'_>, departure: impl FnOnce() -> Readi
         (_, Sighting::Active(domain)) if domain.is_held_by_migration && !case.has_start_lease => {
             return Decision::Wait(None);
         }
+        // This migration has sent nothing yet, so its abort must not continue the guest.
+        (_, Sighting::Active(domain)) if domain.is_held_by_migration => return stayed(EARLIER_IS_UNDECIDED.into()),
         _ => {}
     }
     if let Some(reason) = reason_to_stay(case, order) {

@@ -149,6 +149,15 @@ fn restart_of_stopped_vm_is_rejected() {
 }
 
 #[test]
+fn guest_that_may_run_elsewhere_is_not_resumed() {
+    let mut case = PowerFixture::new(RunStrategy::Always);
+    let trouble = Some((Observed::UNDECIDED_REASON.into(), String::new()));
+    let vms = vec![(case.vm, VmReport::Seen(Observed { trouble, ..observed(case.epoch, DomainState::Paused) }))];
+    case.world.apply_ok(report_host_command(1, Report { number: 2, vms, ..Report::default() }));
+    assert!(case.rejection_reason(Body::ResumeVm { vm: case.vm, expect: ANY_REVISION }).contains("undecided"));
+}
+
+#[test]
 fn pause_and_reset_need_a_running_vm() {
     let mut case = PowerFixture::new(RunStrategy::Always);
     let (pause, resume) =

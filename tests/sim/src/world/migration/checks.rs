@@ -5,7 +5,7 @@ use berth_host::backend::BackendError;
 use berth_host::migration::{MigrationAction, Stage};
 use berth_model::VmUid;
 use berth_model::mobility::{DrainState, DrainedVm, MigrationState};
-use berth_model::vm::Vm;
+use berth_model::vm::{Observed, Vm};
 use berth_state::drains::{DrainCommand, is_settled};
 use berth_state::mobility::MigrationCommand;
 use berth_state::{Cluster, Precondition};
@@ -85,8 +85,8 @@ impl World {
 
     /// Only a restore of the cluster may leave one.
     pub(in crate::world) fn has_undecided_migration(&self, vm: &Vm) -> bool {
-        let trouble = vm.observed.as_ref().and_then(|observed| observed.trouble.as_ref());
-        self.restored_at > 0 && trouble.is_some_and(|(reason, _)| reason == "MigrationUndecided")
+        self.restored_at > 0
+            && vm.observed.as_ref().is_some_and(|observed| observed.has_trouble(Observed::UNDECIDED_REASON))
     }
 
     /// Long after the last fault, an operator reads what migrations and drains wait for, and gives them up.

@@ -75,13 +75,31 @@ fn older_copy_of_the_ledger_ends_no_continued_guest() {
     assert_eq!((pair.guests()[0], pair.source.start_count), (Some(Running), 1));
 }
 
-#[test]
-fn migration_that_nobody_remembers_is_undecided() {
+fn forgotten_migration() -> Pair {
     let older = Pair::new().source.stored_records;
     let mut pair = Pair::new().sent();
     restore(&mut pair);
     pair.source.stored_records = older;
     pair.source.kill_and_restart_daemon(0);
+    pair.source.run_until_idle();
+    pair
+}
+
+#[test]
+fn abort_of_a_later_migration_continues_no_forgotten_guest() {
+    let mut pair = forgotten_migration();
+    for state in [MigrationState::Booked, MigrationState::Aborting] {
+        pair.enter(state);
+        pair.source.run_until_idle();
+    }
+    assert_eq!(pair.guests()[0], Some(Paused));
+}
+
+#[test]
+fn guest_of_a_forgotten_migration_is_not_resumed() {
+    let mut pair = forgotten_migration();
+    pair.desired.power.resume_count += 1;
+    pair.enter(MigrationState::Queued);
     pair.source.run_until_idle();
     assert_eq!(pair.guests()[0], Some(Paused));
     assert_eq!(observed(&pair.source).trouble.as_ref().unwrap().0, "MigrationUndecided");
