@@ -32,7 +32,7 @@ const READERS: [(&str, &[&str]); 17] = [
     ("web/", &[]),
     ("tests/guest-cluster/", &[]),
     ("tests/kube-clients/", &[]),
-    ("tests/soaks.toml", &[]),
+    ("tests/soaks", &[]),
     (".ci/", &[]),
 ];
 

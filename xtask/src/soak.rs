@@ -11,6 +11,7 @@ mod part;
 mod progress;
 mod record;
 mod release;
+mod unfinished;
 
 use std::process::Command;
 
@@ -20,6 +21,7 @@ use clap::ValueEnum as _;
 use crate::released::Release;
 use crate::steps::{Skipped, Steps};
 use crate::test::rotation::Turn;
+use crate::workspace::Workspace;
 use crate::{build, checkout, image, lab};
 use part::Part;
 use progress::Progress;
@@ -46,7 +48,7 @@ pub(crate) struct Args {
     /// If another run of the same group is active, use --resume too: without it, the record of passed phases is deleted.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Skip phases that already passed on this commit
+    /// Skip phases that already passed on this code, here or as tests/soaks records
     #[arg(long)]
     resume: bool,
 }
@@ -64,6 +66,8 @@ struct Phase {
     program: Program,
     words: Vec<String>,
     environment: Vec<(&'static str, String)>,
+    /// Whether later phases need its files, so that each checkout must run it.
+    builds_files: bool,
 }
 
 enum Program {
@@ -94,7 +98,7 @@ enum Program {
 impl Phase {
     fn new(name: impl Into<String>, program: Program, words: &str) -> Self {
         let words = words.split_whitespace().map(str::to_owned).collect();
-        Self { name: name.into(), program, words, environment: Vec::new() }
+        Self { name: name.into(), program, words, environment: Vec::new(), builds_files: false }
     }
 
     /// The tests of `tests/integration` that this filter of nextest selects.
@@ -118,6 +122,10 @@ impl Phase {
     fn with(mut self, key: &'static str, value: impl std::fmt::Display) -> Self {
         self.environment.push((key, value.to_string()));
         self
+    }
+
+    fn building_files(self) -> Self {
+        Self { builds_files: true, ..self }
     }
 
     fn command(&self) -> Command {
@@ -379,9 +387,14 @@ fn failover_phases() -> Vec<Phase> {
 pub(crate) fn run(args: &Args) -> Result<()> {
     let Some(part) = args.part else { return record::print_stale() };
     let is_shortened = args.minutes.is_some() || args.histories < HISTORIES;
-    let mut progress = Progress::open(part, args.resume, args.seed)?;
+    let workspace = Workspace::read()?;
+    let mut progress = Progress::open(part, args.resume, args.seed, &workspace)?;
     let mut phases = phases(part, args.minutes, progress.seed(), args.histories)?;
     let all_names: Vec<String> = phases.iter().map(|phase| phase.name.clone()).collect();
+    let names = |builds_files: bool| -> Vec<String> {
+        phases.iter().filter(|phase| phase.builds_files == builds_files).map(|phase| phase.name.clone()).collect()
+    };
+    let (builds, tests) = (names(true), names(false));
     if !args.only.is_empty() {
         phases.retain(|phase| args.only.iter().any(|word| phase.name.contains(word)));
         ensure!(!phases.is_empty(), "no phase matches --only; phases: {}", all_names.join(", "));
@@ -389,26 +402,34 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 
     eprintln!("==> soak {}, with --seed {}", part.name(), progress.seed());
     let mut steps = Steps::default();
-    let was_untouched = record::is_untouched(progress.commit())?;
+    let was_unchanged = record::is_unchanged(part, progress.commit(), &workspace);
     let is_built = steps.run("build", "fix the errors above", || build_for(part));
     let needs_tiny = matches!(part, Part::Life | Part::Kube | Part::Turns);
     let tiny = if needs_tiny { Some(image::ensure("tiny", false)?.to_json()) } else { None };
     for phase in phases.iter().filter(|_| is_built) {
-        if let Some(seconds) = progress.seconds_of(&phase.name) {
+        let has_other_files = phase.builds_files && !progress.counts(&phase.name);
+        if let Some(seconds) = progress.seconds_of(&phase.name).filter(|_| !has_other_files) {
             eprintln!("==> {}: has already passed, in {seconds} s", phase.name);
             continue;
         }
         let started = std::time::Instant::now();
         if steps.run(&phase.name, &phase.remedy(part), || phase.run(args.resume, tiny.as_deref())) {
-            let counts = !is_shortened && was_untouched && record::is_untouched(progress.commit())?;
+            let has_current_files = phase.builds_files || builds.iter().all(|name| progress.counts(name));
+            let counts = !is_shortened
+                && has_current_files
+                && was_unchanged
+                && record::is_unchanged(part, progress.commit(), &workspace);
             progress.add(&phase.name, started.elapsed().as_secs(), counts)?;
+            if let Some(run) = progress.unfinished(&tests) {
+                unfinished::write(part, &run, &workspace)?;
+            }
         }
     }
     steps.finish(&format!("soak {}", part.name()))?;
     match progress.whole_pass(&all_names, steps.skipped()) {
         Some(pass) => record::write(part, pass),
         None => {
-            println!("this is not recorded as a pass: that needs all phases, at full length, on an unchanged checkout");
+            println!("this is not recorded as a pass: that needs all phases, at full length, on unchanged code");
             Ok(())
         }
     }

@@ -15,8 +15,8 @@ pub(super) fn package_phases() -> Vec<Phase> {
             .with("BERTH_PACKAGES", root.join("target/soak/install/packages").display())
     };
     vec![
-        Phase::new("cargo install", Program::Cargo, install).arg(format!("file://{}", root.display())),
-        Phase::new("packages", Program::Ours("xtask"), package),
+        Phase::new("cargo install", Program::Cargo, install).arg(format!("file://{}", root.display())).building_files(),
+        Phase::new("packages", Program::Ours("xtask"), package).building_files(),
         tests("lintian", "lintian"),
         tests("Debian 12", "debian_12"),
         tests("Debian 13", "debian_13"),
@@ -33,7 +33,7 @@ pub(super) fn server_phases() -> Vec<Phase> {
     };
     let package = format!("package --uncompressed --out {PACKAGES}");
     vec![
-        Phase::new("packages", Program::Ours("xtask"), &package),
+        Phase::new("packages", Program::Ours("xtask"), &package).building_files(),
         tests("tutorial", "tutorial_leads_to"),
         tests("Debian 13", "every_feature_works_on_server_13"),
         tests("SR-IOV", "guest_sends_through_a_virtual_function"),
@@ -53,7 +53,8 @@ pub(super) fn server_phases() -> Vec<Phase> {
 pub(super) fn ceph_phases() -> Vec<Phase> {
     const PACKAGES: &str = "target/soak/ceph";
     vec![
-        Phase::new("packages", Program::Ours("xtask"), &format!("package --uncompressed --out {PACKAGES}")),
+        Phase::new("packages", Program::Ours("xtask"), &format!("package --uncompressed --out {PACKAGES}"))
+            .building_files(),
         Phase::integration_tests("three servers", "test(vm_on_ceph_survives_its_server)")
             .with("BERTH_PACKAGES", checkout::root().join(PACKAGES).display())
             .with("BERTH_SERVER_SECONDS", 7200),
@@ -82,7 +83,7 @@ pub(super) fn appliance_phases() -> Vec<Phase> {
             .fold(phase.with("GIT_DIR", root.join(".git").display()), Phase::arg)
     };
     let image = format!("-- image appliance --programs target/soak/released/release {OPTIONS} 0.2");
-    vec![
+    let builds = [
         Phase::new("source of release 0.2", Program::Ours("xtask"), "released 0.2"),
         in_release(
             "its programs",
@@ -93,6 +94,8 @@ pub(super) fn appliance_phases() -> Vec<Phase> {
         build("1.0", "bundle"),
         build("1.1", "image appliance"),
         build("1.2", "image appliance --add tests/integration/tests/appliance/broken"),
+    ];
+    let tests = [
         tests("network boot and bad answers", "netboot"),
         tests("three machines", "cluster"),
         tests("changes of the network", "networks"),
@@ -101,7 +104,8 @@ pub(super) fn appliance_phases() -> Vec<Phase> {
         with_slow_clocks(tests("rollouts from release 0.2 on", "rollout")).with("BERTH_RELEASED", released.display()),
         with_slow_clocks(tests("Ceph", "ceph")),
         tests("offline bundle", "bundle"),
-    ]
+    ];
+    builds.into_iter().map(Phase::building_files).chain(tests).collect()
 }
 
 /// With two CPUs, three machines and a guest miss their timeouts unless all clocks run at a fifth of the real speed.

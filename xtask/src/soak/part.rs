@@ -4,6 +4,10 @@ use clap::ValueEnum;
 
 use crate::changes::Changes;
 
+/// The code that runs phases or provides their files, by the start of its paths.
+const RUN_PHASES: [&str; 6] =
+    ["xtask/src/soak", "xtask/src/build", "xtask/src/kubectl", "xtask/src/lab", "xtask/src/provider", "xtask/src/web"];
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Part {
     /// Run each of the suites that take turns in ./x test. Needs root
@@ -106,6 +110,6 @@ impl Part {
             | Self::Ceph
             | Self::Release => affects_labs,
         };
-        affects_own_code || changes.touch(&["xtask/src/soak"])
+        affects_own_code || changes.touch(&RUN_PHASES)
     }
 }

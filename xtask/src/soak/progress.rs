@@ -1,4 +1,4 @@
-//! The phases of a part that have passed on the current commit, so that an interrupted run can continue.
+//! The phases of a part that have passed on the current code, so that an interrupted run can continue.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,8 +9,10 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use super::part::Part;
-use super::record::Pass;
+use super::record::{self, Pass};
+use super::unfinished::{self, Unfinished};
 use crate::checkout;
+use crate::workspace::Workspace;
 
 #[derive(Debug)]
 pub(super) struct Progress {
@@ -32,18 +34,33 @@ struct PassedPhase {
     counts: bool,
 }
 
+impl From<Unfinished> for Stored {
+    fn from(Unfinished { commit, seed, phases }: Unfinished) -> Self {
+        let phases = phases.into_iter().map(|(name, seconds)| (name, PassedPhase { seconds, counts: true }));
+        Self { commit, seed, phases: phases.collect() }
+    }
+}
+
 impl Progress {
-    /// Continues the earlier run if that is wanted and possible, and otherwise begins a new one.
-    pub(super) fn open(part: Part, resume: bool, seed: Option<u64>) -> Result<Self> {
+    /// Continues an earlier run, of this checkout or else of another, if that is wanted and possible. Otherwise it begins a new one.
+    pub(super) fn open(part: Part, resume: bool, seed: Option<u64>, workspace: &Workspace) -> Result<Self> {
         let dir = checkout::root().join("target/soak");
         fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        let commit = checkout::output(checkout::command("git").args(["rev-parse", "HEAD"]))?;
-        Self::open_file(dir.join(format!("{}.json", part.name())), commit.trim(), resume, seed)
+        let file = dir.join(format!("{}.json", part.name()));
+        let head = checkout::output(checkout::command("git").args(["rev-parse", "HEAD"]))?.trim().to_owned();
+        // The uncommitted fix of a failed phase does not end the run.
+        let own =
+            read(&file).filter(|stored| stored.commit == head || record::is_unchanged(part, &stored.commit, workspace));
+        let recorded = unfinished::read_current(part, workspace)?.map(Stored::from);
+        let earlier_runs = recorded.into_iter().chain(own).filter(|_| resume).collect();
+        Self::continue_or_begin(file, &head, earlier_runs, seed)
     }
 
-    fn open_file(file: PathBuf, commit: &str, resume: bool, seed: Option<u64>) -> Result<Self> {
-        let earlier = read(&file).filter(|stored| resume && stored.commit == commit);
-        let stored = match earlier.filter(|stored| seed.is_none_or(|seed| seed == stored.seed)) {
+    /// Continues the run in which most phases count, and of such runs the last.
+    fn continue_or_begin(file: PathBuf, commit: &str, earlier_runs: Vec<Stored>, seed: Option<u64>) -> Result<Self> {
+        let with_seed = earlier_runs.into_iter().filter(|stored| seed.is_none_or(|seed| seed == stored.seed));
+        let stored = match with_seed.max_by_key(|stored| stored.phases.values().filter(|passed| passed.counts).count())
+        {
             Some(stored) => stored,
             None => {
                 Stored { commit: commit.to_owned(), seed: seed.map_or_else(new_seed, Ok)?, phases: BTreeMap::new() }
@@ -72,6 +89,17 @@ impl Progress {
         self.merge();
         self.stored.phases.insert(phase.to_owned(), PassedPhase { seconds, counts });
         self.save()
+    }
+
+    pub(super) fn counts(&self, phase: &str) -> bool {
+        self.stored.phases.get(phase).is_some_and(|passed| passed.counts)
+    }
+
+    /// Those of these phases that count; none if there is no such phase.
+    pub(super) fn unfinished(&self, phases: &[String]) -> Option<Unfinished> {
+        let counted = self.stored.phases.iter().filter(|(name, passed)| passed.counts && phases.contains(name));
+        let phases: BTreeMap<_, _> = counted.map(|(name, passed)| (name.clone(), passed.seconds)).collect();
+        (!phases.is_empty()).then(|| Unfinished { commit: self.stored.commit.clone(), seed: self.stored.seed, phases })
     }
 
     /// The pass of the whole part, if each of its phases counts or could not run, and at least one has run.
@@ -117,21 +145,50 @@ fn new_seed() -> Result<u64> {
 mod tests {
     use super::*;
 
+    fn open(dir: &tempfile::TempDir, earlier: Option<Stored>, seed: Option<u64>) -> Progress {
+        Progress::continue_or_begin(dir.path().join("part.json"), "abc", Vec::from_iter(earlier), seed).unwrap()
+    }
+
     #[test]
-    fn run_resumes_with_its_seed_on_the_same_commit() {
+    fn run_resumes_unless_another_seed_is_given() {
         let dir = tempfile::tempdir().unwrap();
-        let open =
-            |commit, resume, seed| Progress::open_file(dir.path().join("raft.json"), commit, resume, seed).unwrap();
-        open("abc", false, Some(5)).add("kills", 7, true).unwrap();
-        let mut resumed = open("abc", true, None);
+        let mut first = open(&dir, None, Some(5));
+        first.add("kills", 7, true).unwrap();
+        let mut resumed = open(&dir, read(&first.file), None);
         assert_eq!((resumed.seed(), resumed.seconds_of("kills")), (5, Some(7)));
-        assert_eq!(open("def", true, None).seconds_of("kills"), None);
+        assert_eq!(open(&dir, read(&first.file), Some(6)).seconds_of("kills"), None);
+    }
+
+    #[test]
+    fn other_checkout_continues_with_what_counts() {
+        let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let tests = ["tutorial".to_owned(), "shortened".to_owned()];
+        let mut first = open(&dir, None, Some(5));
+        first.add("packages", 1, true).unwrap();
+        first.add("shortened", 2, false).unwrap();
+        assert_eq!(first.unfinished(&tests), None);
+        first.add("tutorial", 3, true).unwrap();
+        let mut second = open(&other_dir, first.unfinished(&tests).map(Stored::from), None);
+        assert_eq!(["packages", "shortened", "tutorial"].map(|phase| second.seconds_of(phase)), [None, None, Some(3)]);
+        second.add("shortened", 60, true).unwrap();
+        assert_eq!(second.whole_pass(&tests, Vec::new()).map(|pass| (pass.seed, pass.minutes)), Some((5, 2)));
+    }
+
+    #[test]
+    fn furthest_run_is_continued() {
+        let dir = tempfile::tempdir().unwrap();
+        let run = |seed, phases: &[&str]| {
+            let phases = phases.iter().map(|name| ((*name).to_owned(), 1)).collect();
+            Stored::from(Unfinished { commit: "abc".to_owned(), seed, phases })
+        };
+        let runs = vec![run(5, &["first", "second"]), run(6, &["first"])];
+        assert_eq!(Progress::continue_or_begin(dir.path().join("part.json"), "abc", runs, None).unwrap().seed(), 5);
     }
 
     #[test]
     fn pass_needs_every_phase_untouched() {
         let dir = tempfile::tempdir().unwrap();
-        let mut progress = Progress::open_file(dir.path().join("kube.json"), "abc", false, Some(5)).unwrap();
+        let mut progress = open(&dir, None, Some(5));
         let phases = ["helm".to_owned(), "virtctl".to_owned()];
         assert_eq!(progress.whole_pass(&phases, phases.to_vec()), None);
         progress.add("helm", 61, true).unwrap();

@@ -8,13 +8,14 @@ use clap::ValueEnum as _;
 use serde::{Deserialize, Serialize};
 
 use super::part::Part;
+use super::unfinished;
 use crate::changes::{self, Changes};
 use crate::checkout;
 use crate::test::rotation;
 use crate::workspace::Workspace;
 
 const FILE: &str = "tests/soaks.toml";
-const HEADER: &str = "# The commit at which each part of `./x soak` last passed: all its phases, on an unchanged checkout, without options\n\
+const HEADER: &str = "# The commit at which each part of `./x soak` last passed: all its phases, on unchanged code, without options\n\
                       # that shorten it. The run writes this file, and `./x soak --stale` reads it.\n\n";
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,13 +40,18 @@ pub(super) fn write(part: Part, pass: Pass) -> Result<()> {
     passes.insert(part.name(), pass);
     let text = HEADER.to_owned() + &toml::to_string(&passes)?;
     fs::write(checkout::root().join(FILE), text).with_context(|| format!("cannot write {FILE}"))?;
+    unfinished::remove(part)?;
     println!("recorded the pass in {FILE}; commit it");
     Ok(())
 }
 
-/// Whether the checkout has the code of this commit. Runs themselves write the record, and the inputs that fuzzing keeps.
-pub(super) fn is_untouched(commit: &str) -> Result<bool> {
-    Ok(changes::files_since(commit)?.iter().all(|file| file == FILE || file.starts_with("tests/fuzz/corpus/")))
+/// Whether what this part tests is the same in the checkout as in this commit. It is not if the checkout lacks the commit.
+pub(super) fn is_unchanged(part: Part, commit: &str, workspace: &Workspace) -> bool {
+    changes_since(commit, workspace).is_some_and(|changes| !part.is_affected_by(&changes))
+}
+
+fn changes_since(commit: &str, workspace: &Workspace) -> Option<Changes> {
+    changes::files_since(commit).ok().map(|files| changes_for_soaks(files, workspace))
 }
 
 /// Lists the parts whose code has changed since they last passed.
@@ -55,9 +61,11 @@ pub(super) fn print_stale() -> Result<()> {
     println!("{:<14} {:>7}  WHY", "PART", "MINUTES");
     for part in Part::value_variants() {
         let pass = passes.get(&part.name());
-        let files = pass.and_then(|pass| changes::files_since(&pass.commit).ok());
-        let changes = files.map(|files| changes_for_soaks(files, &workspace));
-        if let Some(reason) = why_stale(*part, pass, changes.as_ref()) {
+        let changes = pass.and_then(|pass| changes_since(&pass.commit, &workspace));
+        if let Some(mut reason) = why_stale(*part, pass, changes.as_ref()) {
+            if let Some(run) = unfinished::read_current(*part, &workspace)? {
+                reason = format!("unfinished; phases that have passed: {}; continue with --resume", run.phases.len());
+            }
             let minutes = pass.map_or_else(|| part.estimated_minutes(), |pass| pass.minutes);
             let mark = if pass.is_some() { "" } else { "~" };
             println!("{:<14} {:>7}  {reason}", part.name(), format!("{mark}{minutes}"));
@@ -68,9 +76,9 @@ pub(super) fn print_stale() -> Result<()> {
     Ok(())
 }
 
-/// Soaks have seeds of their own, so those of `./x test` do not matter.
+/// Soaks have seeds of their own, so those of `./x test` do not matter. Fuzzing itself adds to its inputs.
 fn changes_for_soaks(mut files: Vec<String>, workspace: &Workspace) -> Changes {
-    files.retain(|file| file != rotation::FILE);
+    files.retain(|file| file != rotation::FILE && !file.starts_with("tests/fuzz/corpus/"));
     Changes::of(files, workspace)
 }
 
@@ -103,6 +111,7 @@ mod tests {
         assert!(after(Part::Kube, "tests/kube-clients/run").is_some());
         for part in Part::value_variants() {
             assert_eq!(after(*part, FILE), None);
+            assert_eq!(after(*part, "tests/soaks/sim.toml"), None);
             assert_eq!(after(*part, rotation::FILE), None);
             assert_eq!(after(*part, "docs/glossary.md"), None);
         }
