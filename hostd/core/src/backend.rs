@@ -5,7 +5,7 @@
 use berth_model::host::ThreadSet;
 use berth_model::image::Sha256Digest;
 use berth_model::vm::{Accelerator, DomainState, Machine};
-use berth_model::{Bytes, Timestamp, VmUid};
+use berth_model::{Bytes, Timestamp, Uid, VmUid};
 
 use crate::device::ObservedDevice;
 use crate::expected_nics::NicChanges;
@@ -39,6 +39,9 @@ pub struct ObservedDomain {
     pub is_verified: bool,
     /// Whether a migration has paused the domain: it has not arrived yet, or it has left.
     pub is_held_by_migration: bool,
+    /// The outgoing migration that has begun to send the guest, until that is cancelled. The hypervisor keeps it, so it
+    /// outlasts the ledger. Daemons up to release 0.3 have noted none.
+    pub departure: Option<Uid>,
     /// What the definition lacks because this host's libvirt or QEMU does not support it, and how the running domain
     /// differs from its definition; one sentence each.
     pub degraded: Vec<String>,
@@ -47,6 +50,18 @@ pub struct ObservedDomain {
     /// Whether the program of its QEMU was replaced since its start.
     pub has_old_qemu: bool,
     pub qemu: QemuState,
+}
+
+impl ObservedDomain {
+    /// Whether only a migration may continue the guest, because it may run on another host. One that was paused already when
+    /// it was sent is not held by the migration.
+    pub(crate) fn awaits_migration(&self) -> bool {
+        self.is_held_by_migration || self.state == DomainState::Paused && self.departure.is_some()
+    }
+
+    pub(crate) fn awaits_other_migration_than(&self, migration: Uid) -> bool {
+        self.awaits_migration() && self.departure.is_some_and(|noted| noted != migration)
+    }
 }
 
 /// Whether the process of an active domain takes orders.

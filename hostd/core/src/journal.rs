@@ -268,6 +268,7 @@ mod tests {
             devices: vec![],
             is_verified: true,
             is_held_by_migration: false,
+            departure: None,
             degraded: vec![],
             machine: None,
             has_old_qemu: false,

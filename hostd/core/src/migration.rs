@@ -115,13 +115,15 @@ pub(crate) fn decide(
 /// Compares a stage that this daemon has read from disk with the domain, before anything is ended or promised. The ledger
 /// may be an older copy, and the guest may have arrived or continued since.
 fn check_stored_stage(case: &Case<'_>) -> Option<Decision> {
-    let MigrationJournal { stage, stamp, .. } = case.journal;
+    let MigrationJournal { migration, stage, stamp, .. } = case.journal;
     if case.progress.stage_since.is_some() || !(stage.controls_domain() || *stage == Stage::Preparing) {
         return None;
     }
+    let is_outdated =
+        |domain: &ObservedDomain| domain.metadata.stamp > *stamp || domain.awaits_other_migration_than(*migration);
     match case.domain {
         Sighting::Unknown => Some(Decision::Wait(None)),
-        Sighting::Active(domain) if domain.metadata.stamp > *stamp && stage.controls_domain() => Some(Decision::Forget),
+        Sighting::Active(domain) if stage.controls_domain() && is_outdated(domain) => Some(Decision::Forget),
         Sighting::Active(domain) => match stage {
             Stage::Preparing | Stage::Ready if domain.metadata.stamp == *stamp && !domain.is_held_by_migration => {
                 Some(Decision::Enter(Stage::Arrived))

@@ -393,7 +393,7 @@ impl VmContext<'_> {
         } else if let Some(fault) = self.progress.disk_fault.filter(|_| observed.state == DomainState::Paused) {
             let (reason, message) = self.describe_disk_fault(desired_vm, fault);
             plan.add_note(vm, reason, message);
-            if fault.may_retry && !observed.is_held_by_migration && self.may_start(plan) {
+            if fault.may_retry && !observed.awaits_migration() && self.may_start(plan) {
                 plan.steps.push(Step::Resume { vm, resume_count: desired_vm.power.resume_count });
             } else {
                 self.plan_updates(desired_vm, observed, plan);
@@ -408,7 +408,7 @@ impl VmContext<'_> {
         let (vm, power) = (desired_vm.placed.vm, desired_vm.power);
         match observed.state {
             // Its migration is forgotten, so the guest may run elsewhere.
-            DomainState::Paused if observed.is_held_by_migration => None,
+            DomainState::Paused if observed.awaits_migration() => None,
             DomainState::Paused if self.journal.last_resume_count < power.resume_count => {
                 Some((Step::Resume { vm, resume_count: power.resume_count }, "it will be resumed"))
             }

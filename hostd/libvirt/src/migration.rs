@@ -13,6 +13,7 @@
 
 mod allowed;
 mod cookie;
+pub(crate) mod departure;
 mod owners;
 mod patch;
 mod saved;

@@ -13,7 +13,7 @@ use berth_model::host::ThreadSet;
 use berth_model::image::Sha256Digest;
 use berth_model::vm::{Accelerator, CpuFeatures, CpuModel, DomainState, Machine, StopReason};
 use berth_model::volume::DiskBus;
-use berth_model::{Bytes, ClusterId};
+use berth_model::{Bytes, ClusterId, Uid};
 use roxmltree::{Document, Node, ParsingOptions};
 use virt::domain::Domain;
 use virt::error::{Error, ErrorNumber};
@@ -21,6 +21,7 @@ use virt_sys as sys;
 
 use crate::connection::{Connection, LazyConnection};
 use crate::metadata::{self, StoredMetadata};
+use crate::migration::departure;
 use crate::xml::{disk, guest, nic};
 use crate::{hung, live_xml};
 
@@ -51,6 +52,7 @@ pub struct OwnDomain {
     /// The image in each CD drive.
     pub cds: Vec<Option<Sha256Digest>>,
     pub live_settings: berth_host::device::LiveSettings,
+    pub departure: Option<Uid>,
 }
 
 /// Whose domain a definition describes.
@@ -101,6 +103,7 @@ pub fn read_domain(cluster: ClusterId, xml: &str) -> DomainOwnership {
         devices,
         cds: cd_drives(domain).map(|(_, drive)| read_cd(drive)).collect(),
         live_settings: crate::live_settings::read(domain),
+        departure: departure::read(domain),
     }))
 }
 
@@ -278,6 +281,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 devices,
                 cds,
                 live_settings,
+                departure,
             } = *own;
             let is_held_by_migration = is_held_by_migration(domain, state, reason)?;
             let state = domain_state(state, reason);
@@ -297,6 +301,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 live_settings,
                 is_verified: is_read_back,
                 is_held_by_migration,
+                departure,
                 degraded,
                 machine: Some(machine),
                 has_old_qemu: is_program_replaced(&Path::new(RUN_DIR).join(format!("{name}.pid"))),

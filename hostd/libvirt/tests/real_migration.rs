@@ -27,7 +27,7 @@ use berth_model::network::{HostNic, NicAddress};
 use berth_model::testing::{empty_volume_spec, host_network, volume_uid};
 use berth_model::vm::{CpuModel, DomainState, Firmware, GuestDns, Machine, Performance};
 use berth_model::volume::{Disk, DiskBus};
-use berth_model::{Bytes, Epoch, PageSize, VolumeUid};
+use berth_model::{Bytes, Epoch, PageSize, Uid, VolumeUid};
 
 use host::{Tap, TestLibvirt, TestVm, node_pages, read_until};
 
@@ -175,7 +175,12 @@ fn relay(from: &Path, to: &Path) {
     });
 }
 
+fn migration() -> Uid {
+    "move1".parse().unwrap()
+}
+
 fn prepare(source: &TestVm, target: &TestVm, options: &MigrationOptions) -> (Outgoing, Incoming, Vec<u8>) {
+    source.backend.note_departure(source.uid(), migration()).unwrap();
     let (outgoing, offer) = source.backend.begin_migration(source.uid(), options).unwrap();
     let (incoming, cookie) = target
         .backend
@@ -194,6 +199,7 @@ fn copy(source: &TestVm, target: &TestVm, options: &MigrationOptions) -> (Incomi
     assert_eq!(target.backend.live_domain(target.uid()).unwrap().unwrap().disks[0].path, target.files.disk);
     assert_eq!((state(source), state(target)), (Some(DomainState::Paused), Some(DomainState::Paused)));
     assert!(observed(target).unwrap().is_held_by_migration);
+    assert_eq!(observed(source).unwrap().departure, Some(migration()));
     (incoming, performed, target.accept_console())
 }
 
@@ -202,6 +208,7 @@ fn assert_arrived(vm: &TestVm, expected: DomainState) -> ObservedDomain {
     let domain = observed(vm).unwrap();
     assert_eq!((&domain.metadata, domain.state), (&vm.spec.metadata, expected));
     assert_eq!((domain.is_verified, domain.is_held_by_migration, &domain.degraded), (true, false, &vec![]));
+    assert_eq!(domain.departure, None);
     domain
 }
 
@@ -267,6 +274,7 @@ fn changed_vm_migrates_after_cancelled_attempts() {
     target.backend.discard_migration(uid).unwrap();
     source.backend.cancel_migration(uid, false).unwrap();
     assert_eq!((state(&source), state(&target)), (Some(DomainState::Paused), None));
+    assert_eq!(observed(&source).unwrap().departure, None);
     source.backend.cancel_migration(uid, true).unwrap();
     assert_echoes(&console);
     write_to_volumes(&source, 1 << 18);
@@ -285,7 +293,8 @@ fn changed_vm_migrates_after_cancelled_attempts() {
     while let Err(error) = source.backend.scan() {
         assert!(Instant::now() < deadline, "{error}");
     }
-    assert!(observed(&source).unwrap().is_held_by_migration);
+    let sent = observed(&source).unwrap();
+    assert_eq!((sent.is_held_by_migration, sent.departure), (true, Some(migration())));
     for _ in 0..2 {
         source.backend.confirm_migration(uid).unwrap();
         target.backend.discard_migration(uid).unwrap();

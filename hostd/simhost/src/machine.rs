@@ -202,6 +202,7 @@ impl SimMachine {
             },
             is_verified: domain.is_verified,
             is_held_by_migration: self.is_held_by_migration(domain.spec.metadata.vm),
+            departure: self.departure(domain.spec.metadata.vm),
             degraded: Vec::new(),
             machine: self.machine_of(&domain.spec),
             has_old_qemu: domain.has_old_qemu,

@@ -452,7 +452,11 @@ impl Backend for HostBackend {
                 file.and_then(|file| self.libvirt.change_cd(*vm, *drive, file))
             }
             Step::Grow { vm, cpus, memory } => self.libvirt.grow(*vm, *cpus, *memory),
-            Step::Pause(vm) => self.libvirt.pause(*vm),
+            Step::Pause(vm) => {
+                // Somebody may have continued the guest past its migration, whose note would then forbid the next resume.
+                self.libvirt.forget_departure(*vm)?;
+                self.libvirt.pause(*vm)
+            }
             Step::Resume { vm, .. } => self.storage.resume(*vm),
             Step::Reset { vm, .. } => self.libvirt.reset(*vm),
             Step::Remove { vm, with_disk } => self.remove(*vm, *with_disk),

@@ -62,6 +62,8 @@ impl Migrations {
         self.end_departure(vm);
         let GuestFiles { seed, uefi_variables, spare_slots } =
             self.backend.prepare_departure(vm, &order.local_disks, locations)?;
+        // Not in the background, where it could follow the cancellation.
+        self.backend.libvirt().note_departure(vm, order.migration)?;
         let has_bridges = spare_slots == SpareSlots::Bridges;
         let offer = wire::Offer { seed, has_bridges, uefi_variables, ..wire::Offer::default() };
         let limit = RateLimit::new(order.settings.bandwidth);

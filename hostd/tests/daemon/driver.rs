@@ -145,6 +145,7 @@ impl Backend for FakeBackend {
                     devices: vec![],
                     is_verified: true,
                     is_held_by_migration: false,
+                    departure: None,
                     degraded: vec![],
                     machine: None,
                     has_old_qemu: false,

@@ -264,6 +264,7 @@ fn running(entry: &DesiredEntry) -> Option<ObservedDomain> {
         devices: Vec::new(),
         is_verified: true,
         is_held_by_migration: false,
+        departure: None,
         degraded: Vec::new(),
         machine: None,
         has_old_qemu: false,

@@ -301,13 +301,9 @@ impl Agent {
     /// That happens if both the controllers' state and the ledger were replaced by older copies.
     fn is_paused_by_unknown_migration(&self, desired_vm: &DesiredVm) -> bool {
         let vm = desired_vm.placed.vm;
-        let is_held = matches!(self.sighting(vm), Sighting::Active(domain) if domain.is_held_by_migration);
+        let is_held = matches!(self.sighting(vm), Sighting::Active(domain) if domain.awaits_migration());
         let is_known = self.ledger.migrations_of(vm).any(|journal| journal.stage.controls_domain());
-        is_held
-            && !is_known
-            && desired_vm.migration.is_none()
-            && !desired_vm.power.paused
-            && !self.storage_jobs.contains_key(&vm)
+        is_held && !is_known && desired_vm.migration.is_none() && !self.storage_jobs.contains_key(&vm)
     }
 
     /// Whether a pause of the VM's domain is only a part of its migration, and so nothing that its owner needs to know.

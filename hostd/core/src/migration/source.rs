@@ -8,6 +8,7 @@ use berth_model::{Bytes, Millis};
 
 use super::convergence::Verdict;
 use super::{ActionKind, ActionState, Case, Decision, MigrationAction, Readiness, Sighting, Stage};
+use crate::backend::ObservedDomain;
 use crate::clock::BootTime;
 use crate::ledger::LedgerEntry;
 
@@ -22,6 +23,15 @@ const EARLIER_IS_UNDECIDED: &str = "an earlier migration of the VM is undecided;
 
 pub(super) fn decide_settling(case: &Case<'_>, departure: impl FnOnce() -> Readiness<()>) -> Decision {
     let Some(order) = case.order() else { return Decision::Forget };
+    // Until the leader has answered, the order may be from an older copy of the ledger, and another migration may have followed.
+    let may_be_outdated = match case.domain {
+        Sighting::Unknown => true,
+        Sighting::Active(domain) => domain.awaits_other_migration_than(order.migration),
+        Sighting::Inactive => false,
+    };
+    if may_be_outdated && !case.has_start_lease {
+        return Decision::Wait(None);
+    }
     // These states follow reports of this host, which has lost its ledger since. It may have a paused guest.
     if order.state == MigrationState::Switched || order.is_source_outdated {
         return Decision::Enter(Stage::Sent);
@@ -38,16 +48,15 @@ pub(super) fn decide_settling(case: &Case<'_>, departure: impl FnOnce() -> Readi
     // A host that has lost its ledger may have sent the guest, and must then continue it.
     match (order.state, case.domain) {
         (MigrationState::Aborting, Sighting::Unknown) => return Decision::Wait(None),
-        (MigrationState::Aborting, Sighting::Active(domain)) if domain.is_held_by_migration => {
+        (MigrationState::Aborting, Sighting::Active(domain)) if has_begun_to_send(case, domain) => {
             return stay(ABORTED.into());
         }
-        // Until the leader has answered, the order may be from an older copy of the ledger, and the migration further on.
-        (_, Sighting::Unknown) if !case.has_start_lease => return Decision::Wait(None),
-        (_, Sighting::Active(domain)) if domain.is_held_by_migration && !case.has_start_lease => {
+        // This migration may be further on than an older copy of its order says.
+        (_, Sighting::Active(domain)) if domain.awaits_migration() && !case.has_start_lease => {
             return Decision::Wait(None);
         }
         // This migration has sent nothing yet, so its abort must not continue the guest.
-        (_, Sighting::Active(domain)) if domain.is_held_by_migration => return stayed(EARLIER_IS_UNDECIDED.into()),
+        (_, Sighting::Active(domain)) if domain.awaits_migration() => return stayed(EARLIER_IS_UNDECIDED.into()),
         _ => {}
     }
     if let Some(reason) = reason_to_stay(case, order) {
@@ -61,6 +70,10 @@ pub(super) fn decide_settling(case: &Case<'_>, departure: impl FnOnce() -> Readi
         Readiness::NotYet => Decision::Wait(None),
         Readiness::Never(reason) => stayed(reason),
     }
+}
+
+fn has_begun_to_send(case: &Case<'_>, domain: &ObservedDomain) -> bool {
+    domain.departure.map_or(domain.is_held_by_migration, |migration| migration == case.journal.migration)
 }
 
 pub(super) fn decide_sending(case: &Case<'_>) -> Decision {

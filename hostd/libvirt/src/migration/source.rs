@@ -145,6 +145,7 @@ impl LibvirtBackend {
         if resume {
             self.resume(vm)?;
         }
+        self.forget_departure(vm)?;
         SocketDirectory::of(self, vm)?.remove()
     }
 
@@ -211,7 +212,7 @@ fn check_disk(domain: &Domain, disk: &LiveDisk, is_local: bool) -> Result<(), Do
     }
 }
 
-fn unless_stopped<T>(result: Result<T, BackendError>) -> Result<Option<T>, BackendError> {
+pub(super) fn unless_stopped<T>(result: Result<T, BackendError>) -> Result<Option<T>, BackendError> {
     match result {
         Err(BackendError::Failed { reason: NOT_RUNNING, .. }) => Ok(None),
         other => other.map(Some),

@@ -14,7 +14,7 @@ use super::{Domain, SimMachine};
 #[derive(Clone, Debug)]
 pub(super) enum Transfer {
     Sending(Uid),
-    Sent,
+    Sent(Uid),
     Expected(Uid, Box<DomainSpec>),
     Receiving,
     Received,
@@ -35,7 +35,14 @@ impl SimMachine {
     }
 
     pub(super) fn is_held_by_migration(&self, vm: VmUid) -> bool {
-        self.is_arriving(vm) || matches!(self.transfers.get(&vm), Some(Transfer::Sent)) && self.is_active(vm)
+        self.is_arriving(vm) || matches!(self.transfers.get(&vm), Some(Transfer::Sent(_))) && self.is_active(vm)
+    }
+
+    pub(super) fn departure(&self, vm: VmUid) -> Option<Uid> {
+        match self.transfers.get(&vm)? {
+            Transfer::Sending(migration) | Transfer::Sent(migration) => self.is_active(vm).then_some(*migration),
+            Transfer::Expected(..) | Transfer::Receiving | Transfer::Received => None,
+        }
     }
 
     /// The exact hardware of a domain; none on a machine that cannot migrate.
@@ -75,12 +82,10 @@ impl SimMachine {
 
     /// Everything is sent, and the guest is paused. Returns false if its QEMU or the transfer has ended before.
     pub fn finish_sending(&mut self, vm: VmUid) -> bool {
-        let is_sending = self.sending(vm).is_some() && self.is_active(vm);
-        if is_sending {
-            self.change_state(vm, DomainState::Running, DomainState::Paused, None);
-            self.transfers.insert(vm, Transfer::Sent);
-        }
-        is_sending
+        let Some(migration) = self.sending(vm).filter(|_| self.is_active(vm)) else { return false };
+        self.change_state(vm, DomainState::Running, DomainState::Paused, None);
+        self.transfers.insert(vm, Transfer::Sent(migration));
+        true
     }
 
     /// Everything has arrived. Returns false if the domain has ended before.
@@ -98,7 +103,7 @@ impl SimMachine {
         for vm in arriving {
             self.domains.remove(&vm);
         }
-        self.transfers.retain(|_, transfer| matches!(transfer, Transfer::Sent));
+        self.transfers.retain(|_, transfer| matches!(transfer, Transfer::Sent(_)));
     }
 
     pub(super) fn execute_migration(

@@ -591,7 +591,8 @@ fn has_come_to_rest(pair: &Pair) -> bool {
     let runs = winner.domains.get(&vm(1)).is_some_and(|domain| domain.state == Running);
     let is_tidy =
         loser.domains.is_empty() && loser.overlays.is_empty() && winner.agent.ledger().migrations().is_empty();
-    runs && is_tidy && observed(winner).state == Running
+    // After a failed scan, a restarted daemon reports no state.
+    runs && is_tidy && winner.reported_vms.contains_key(&vm(1)) && observed(winner).state == Running
 }
 
 proptest! {

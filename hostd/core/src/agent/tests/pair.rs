@@ -29,6 +29,7 @@ pub(super) struct Pair {
     pub(super) target: World,
     /// With the source's stamp.
     pub(super) desired: DesiredVm,
+    pub(super) migration: Uid,
     pub(super) state: MigrationState,
     pub(super) method: MigrationMethod,
     pub(super) settings: MigrationSettings,
@@ -44,6 +45,7 @@ impl Pair {
             source: World::new(),
             target: World::new(),
             desired: desired_vm(1, SOURCE_EPOCH),
+            migration: migration(),
             state: MigrationState::Queued,
             method: MigrationMethod::Live,
             settings: MigrationSettings::default(),
@@ -84,7 +86,7 @@ impl Pair {
         }
         self.state = state;
         let order = |role, peer| MigrationOrder {
-            migration: migration(),
+            migration: self.migration,
             role,
             state,
             peer: MigrationPeer { host: host(), name: name(peer), address: "10.0.0.2:7443".into() },
@@ -159,7 +161,8 @@ impl Pair {
         let is_received = self.target.begin_receiving();
         let event = match self.source.domains.get_mut(&vm(1)).filter(|domain| domain.state.is_active()) {
             Some(domain) if is_received => {
-                (domain.state, domain.is_held_by_migration) = (DomainState::Paused, true);
+                domain.is_held_by_migration |= domain.state == DomainState::Running;
+                domain.state = DomainState::Paused;
                 self.target.migration.has_received = true;
                 MigrationEvent::Sent(MigrationFigures { memory_sent: Bytes::mib(256), ..MigrationFigures::default() })
             }

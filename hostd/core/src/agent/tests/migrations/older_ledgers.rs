@@ -75,32 +75,94 @@ fn older_copy_of_the_ledger_ends_no_continued_guest() {
     assert_eq!((pair.guests()[0], pair.source.start_count), (Some(Running), 1));
 }
 
-fn forgotten_migration() -> Pair {
-    let older = Pair::new().source.stored_records;
-    let mut pair = Pair::new().sent();
-    restore(&mut pair);
-    pair.source.stored_records = older;
-    pair.source.kill_and_restart_daemon(0);
-    pair.source.run_until_idle();
+fn paused_pair() -> Pair {
+    let mut pair = Pair::new();
+    pair.desired.power.paused = true;
+    pair.enter(MigrationState::Queued);
+    pair.run_hosts(0);
     pair
+}
+
+/// For a guest that ran when it was sent, and for one that was paused.
+fn forgotten_migrations() -> [Pair; 2] {
+    [Pair::new(), paused_pair()].map(|pair| {
+        let older = pair.source.stored_records.clone();
+        let mut pair = pair.sent();
+        restore(&mut pair);
+        pair.source.stored_records = older;
+        pair.source.kill_and_restart_daemon(0);
+        pair.source.run_until_idle();
+        assert_eq!(observed(&pair.source).trouble.as_ref().unwrap().0, "MigrationUndecided");
+        pair
+    })
 }
 
 #[test]
 fn abort_of_a_later_migration_continues_no_forgotten_guest() {
-    let mut pair = forgotten_migration();
-    for state in [MigrationState::Booked, MigrationState::Aborting] {
-        pair.enter(state);
-        pair.source.run_until_idle();
+    for states in [&[MigrationState::Booked, MigrationState::Aborting][..], &[MigrationState::Aborting]] {
+        for mut pair in forgotten_migrations() {
+            (pair.migration, pair.desired.power.paused) = ("later".parse().unwrap(), false);
+            for state in states {
+                pair.enter(*state);
+                pair.source.run_until_idle();
+            }
+            pair.apply_reports();
+            assert_eq!((pair.state, pair.guests()[0]), (MigrationState::Aborted, Some(Paused)), "{states:?}");
+        }
     }
-    assert_eq!(pair.guests()[0], Some(Paused));
 }
 
 #[test]
 fn guest_of_a_forgotten_migration_is_not_resumed() {
-    let mut pair = forgotten_migration();
+    for mut pair in forgotten_migrations() {
+        pair.desired.power.paused = false;
+        pair.desired.power.resume_count += 1;
+        pair.enter(MigrationState::Queued);
+        pair.source.run_until_idle();
+        assert_eq!(pair.guests()[0], Some(Paused));
+        assert_eq!(observed(&pair.source).trouble.as_ref().unwrap().0, "MigrationUndecided");
+    }
+}
+
+#[test]
+fn paused_guest_is_resumed_after_an_aborted_migration() {
+    let mut pair = paused_pair().sent();
+    pair.enter(MigrationState::Aborting);
+    pair.run_hosts(0);
+    assert_eq!((pair.state, &observed(&pair.source).trouble), (MigrationState::Aborted, &None));
+    pair.desired.power.paused = false;
     pair.desired.power.resume_count += 1;
-    pair.enter(MigrationState::Queued);
-    pair.source.run_until_idle();
-    assert_eq!(pair.guests()[0], Some(Paused));
-    assert_eq!(observed(&pair.source).trouble.as_ref().unwrap().0, "MigrationUndecided");
+    pair.enter(MigrationState::Aborted);
+    pair.run_hosts(0);
+    assert_eq!(pair.guests(), [Some(Running), None]);
+}
+
+/// Gives the source the ledger that `older` has now, a guest that a later migration has sent, and no leader.
+fn assert_later_migration_keeps_its_guest(mut older: Pair) {
+    let domain = older.source.domains.get_mut(&vm(1)).unwrap();
+    (domain.state, domain.is_held_by_migration, domain.departure) = (Paused, true, "later".parse().ok());
+    // The first daemon forgets the stage, and the second one finds the order without it.
+    for _ in 0..2 {
+        older.source.kill_and_restart_daemon(0);
+        older.source.finish_all_work();
+        send_event(&mut older.source, MigrationEvent::Promised);
+        older.source.finish_all_work();
+        assert_eq!(older.guests()[0], Some(Paused));
+    }
+}
+
+#[test]
+fn ledger_of_an_earlier_transfer_continues_no_sent_guest() {
+    assert_later_migration_keeps_its_guest(Pair::new().copying());
+}
+
+#[test]
+fn ledger_of_an_earlier_abort_continues_no_sent_guest() {
+    let mut pair = Pair::new().sent();
+    pair.enter(MigrationState::Aborting);
+    pair.run_hosts(0);
+    let is_staying = |record: &_| matches!(record, LedgerRecord::Migration(journal) if matches!(journal.stage, Stage::Staying { .. }));
+    let last = pair.source.stored_records.iter().position(is_staying).unwrap();
+    pair.source.stored_records.truncate(last + 1);
+    assert_later_migration_keeps_its_guest(pair);
 }

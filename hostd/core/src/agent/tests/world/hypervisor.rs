@@ -42,6 +42,7 @@ impl World {
                         devices: domain.devices.iter().map(Device::as_observed).collect(),
                         is_verified: ending == WorkResult::Success,
                         is_held_by_migration: false,
+                        departure: None,
                         degraded: vec![],
                         machine: None,
                         has_old_qemu: false,
@@ -86,8 +87,8 @@ impl World {
             Step::Pause(vm) => self.change_state(*vm, DomainState::Running, DomainState::Paused),
             Step::Resume { vm, .. } => self.change_state(*vm, DomainState::Paused, DomainState::Running),
             Step::Adjust { .. } | Step::ChangeCd { .. } | Step::Tune { .. } | Step::Reset { .. } => {}
-            Step::Migration { vm, action, .. } => {
-                if !self.apply_migration_action(*vm, action) {
+            Step::Migration { vm, migration, action } => {
+                if !self.apply_migration_action(*vm, *migration, action) {
                     return StepResult::Failed(failed_error("MigrationFailed"));
                 }
             }

@@ -83,7 +83,7 @@ impl World {
     }
 
     /// Returns whether it succeeds.
-    pub(super) fn apply_migration_action(&mut self, vm: VmUid, action: &MigrationAction) -> bool {
+    pub(super) fn apply_migration_action(&mut self, vm: VmUid, migration: Uid, action: &MigrationAction) -> bool {
         self.migration.actions.push(action.name().trim_start_matches("migration-"));
         let domain = self.domains.get_mut(&vm).filter(|domain| domain.state.is_active());
         match action {
@@ -101,12 +101,17 @@ impl World {
                 (self.migration.expected, self.migration.has_received) = (None, false);
                 self.stop_domain(vm, StopReason::Unknown);
             }
-            MigrationAction::Send { .. } => self.migration.is_sending = true,
+            MigrationAction::Send { .. } => {
+                self.migration.is_sending = true;
+                if let Some(domain) = domain {
+                    domain.departure = Some(migration);
+                }
+            }
             MigrationAction::Pause => self.change_state(vm, DomainState::Running, DomainState::Paused),
             MigrationAction::Stay { resume } => {
                 self.migration.is_sending = false;
                 if let Some(domain) = domain {
-                    domain.is_held_by_migration = false;
+                    (domain.is_held_by_migration, domain.departure) = (false, None);
                 }
                 if *resume {
                     self.change_state(vm, DomainState::Paused, DomainState::Running);
