@@ -221,9 +221,13 @@ fn qemu_conf(root: &Path) -> String {
 
 /// libvirt needs seconds to probe QEMU, so the result is kept between test runs.
 fn cache_dir() -> PathBuf {
-    let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("libvirt-cache");
-    fs::create_dir_all(&cache).unwrap();
-    cache
+    kept_dir("libvirt-cache")
+}
+
+fn kept_dir(name: &str) -> PathBuf {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    fs::create_dir_all(&dir).unwrap();
+    dir
 }
 
 fn bind_mount(from: &Path, to: &str) {
@@ -398,6 +402,8 @@ fn enter_private_mounts() {
         unshare(CloneFlags::CLONE_NEWNS).expect("these tests run as root");
         let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
         mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
+        // Here swtpm runs as root. In the machine's directory, it would create an authority that its usual user cannot open.
+        bind_mount(&kept_dir("swtpm-localca"), "/var/lib/swtpm-localca");
         fs::File::open("/proc/thread-self/ns/mnt").unwrap()
     });
     if !is_mounted {
