@@ -174,6 +174,8 @@ impl Case<'_> {
         wait_for_point(world, self.host(side), point).await;
         let killed = self.strike().await;
         fs::remove_file(stop).unwrap();
+        // Not after the restart, which blocks: QEMU would wait for the relay, and then give the new libvirtd an answer for the old one.
+        fs::write(&point_file, "continue").unwrap();
         if let Some(process) = killed {
             self.restart(&process);
         }

@@ -28,8 +28,9 @@ async fn wait_until_ready(world: &World) {
 }
 
 /// The VM `db` with the volume `data`, all in Ceph.
+///
+/// Add the image `tiny` before the pool: that restarts the daemons, which then cannot use the pool for a moment.
 async fn start_guest(world: &World) -> Guest<'_> {
-    world.add_tiny_image().await;
     berth(world, "volume create data --size 64MiB --class shared").await;
     berth(world, "vm create db --image tiny --cpus 1 --memory 128MiB --performance standard --class shared").await;
     let guest = Guest::log_in(world, "db").await;
@@ -40,6 +41,7 @@ async fn start_guest(world: &World) -> Guest<'_> {
 #[tokio::test(flavor = "multi_thread")]
 async fn guest_keeps_its_data_through_every_job() {
     let world = &World::up(2).await;
+    world.add_tiny_image().await;
     let ceph = create_pool(world).await;
     create_shared_pool(world, "vault", "backup-directory").await;
     let outside = create_shared_pool(world, "outside", "shared-directory").await;

@@ -58,7 +58,7 @@ async fn guest_pauses_while_its_pool_is_full() {
     assert_refused(world, "snapshot create first --volume data --pool small", "BE-6040", "is full").await;
     try_berth(world, "snapshot show first").await.assert_failed(1, "BE-2002");
     wait_until_no_job_runs(world).await;
-    assert_eq!(on_host("ls -A small/images | wc -l; ls small/pool | wc -l"), "1\n1");
+    assert_eq!(on_host("ls -A small/images | wc -l; ls small/pool | grep -vc '[.]used$'"), "1\n1");
 
     // New disks are refused before a guest is affected.
     fill(2 << 10);

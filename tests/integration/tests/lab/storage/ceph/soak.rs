@@ -41,6 +41,7 @@ async fn check_write(world: &World, db: &Guest<'_>, device: &str, checksum: &str
 #[tokio::test(flavor = "multi_thread")]
 async fn guest_is_paused_while_ceph_is_away() {
     let world = &World::up(1).await;
+    world.add_tiny_image().await;
     let mut ceph = create_pool(world).await;
     let db = start_guest(world).await;
     db.write_random("data").await;
@@ -66,6 +67,7 @@ async fn guest_is_paused_while_ceph_is_away() {
 #[tokio::test(flavor = "multi_thread")]
 async fn guest_is_paused_while_ceph_is_full() {
     let world = &World::up(1).await;
+    world.add_tiny_image().await;
     let ceph = create_pool(world).await;
     let db = start_guest(world).await;
     let (checksum, device) = (db.write_random("data").await, db.device("data").await);
@@ -86,6 +88,7 @@ async fn guest_is_paused_while_ceph_is_full() {
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_key_and_removed_image_are_named() {
     let world = &World::up(1).await;
+    world.add_tiny_image().await;
     let ceph = create_pool(world).await;
     let db = start_guest(world).await;
     db.write_random("data").await;
