@@ -11,6 +11,8 @@ is_ready() { [ "$(pool_field "$1" .status.readyHosts)" = 2 ]; }
 has_no_jobs() { [ "$(berth job list --output json | jq '[.items[] | select(.status.phase == "Running")] | length')" = 0 ]; }
 volumes_in_group() { lvs --nolocking --noheadings -o lv_name | wc -l; }
 has_volumes() { [ "$(volumes_in_group)" = "$1" ]; }
+# Looks on the LUN for the byte 90. It reads to the end, because a broken pipe would run the trap, which ends the second server.
+lines_with_pattern() { head -c 700M $array | tr -d '\0' | grep -ca ZZZZZZZZZZZZZZZZ || true; }
 is_protected() { [ "$(vm_field "$1" '.status.conditions[] | select(.type == "Protected") | .status')" = True ]; }
 has_size() { on_host_of "$1" "virsh domblkinfo $(domain_of "$1") vda" | grep "Capacity: *$(($2 << 20))"; }
 

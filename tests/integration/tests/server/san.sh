@@ -60,7 +60,7 @@ write web 90 4M 1M
 berth volume move vm/web --class san
 write web 7 1M 1k
 save snapshot web moved layer
-grep -qa ZZZZZZZZZZZZZZZZ <(head -c 700M $array | tr -d '\0')
+[ "$(lines_with_pattern)" != 0 ]
 write web 8 2M 1k
 berth volume move vm/web --class nas
 save snapshot web back layer
@@ -68,7 +68,7 @@ for snapshot in last moved back; do compare web-$snapshot; done
 remove_vm web
 berth snapshot delete web-moved --yes
 wait_until has_volumes 6
-expect 'data of the deleted disk' 0 "$(head -c 700M $array | tr -d '\0' | grep -ca ZZZZZZZZZZZZZZZZ || true)"
+expect 'data of the deleted disk' 0 "$(lines_with_pattern)"
 
 step 'twenty disks'
 for number in $(seq 16); do
