@@ -41,16 +41,27 @@ impl From<Unfinished> for Stored {
     }
 }
 
+impl Stored {
+    fn continued_at(mut self, commit: String, changed_phases: &[&str]) -> Self {
+        self.phases.retain(|name, _| !changed_phases.contains(&name.as_str()));
+        Self { commit, ..self }
+    }
+}
+
 impl Progress {
     /// Continues an earlier run, of this checkout or else of another, if that is wanted and possible. Otherwise it begins a new one.
     pub(super) fn open(part: Part, resume: bool, seed: Option<u64>, workspace: &Workspace) -> Result<Self> {
         let dir = checkout::root().join("target/soak");
         fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let file = dir.join(format!("{}.json", part.name()));
-        let head = checkout::output(checkout::command("git").args(["rev-parse", "HEAD"]))?.trim().to_owned();
-        // The uncommitted fix of a failed phase does not end the run.
-        let own =
-            read(&file).filter(|stored| stored.commit == head || record::is_unchanged(part, &stored.commit, workspace));
+        let head = record::head()?;
+        let own = match read(&file) {
+            // The uncommitted fix of a failed phase does not end the run.
+            Some(stored) if stored.commit == head => Some(stored),
+            Some(stored) => record::continuation(part, &stored.commit, workspace)?
+                .map(|(commit, changed)| stored.continued_at(commit, &changed)),
+            None => None,
+        };
         let recorded = unfinished::read_current(part, workspace)?.map(Stored::from);
         let earlier_runs = recorded.into_iter().chain(own).filter(|_| resume).collect();
         Self::continue_or_begin(file, &head, earlier_runs, seed)

@@ -29,19 +29,20 @@ fn file_of(part: Part) -> PathBuf {
     checkout::root().join(format!("tests/soaks/{}.toml", part.name()))
 }
 
-/// None if the code of the part has changed since, or the checkout lacks the commit.
+/// Leaves out the phases whose script has changed since. None if other code of the part has, or the checkout lacks the commit.
 pub(super) fn read_current(part: Part, workspace: &Workspace) -> Result<Option<Unfinished>> {
     let file = file_of(part);
     if !file.exists() {
         return Ok(None);
     }
     let text = fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
-    let run: Unfinished = toml::from_str(&text).with_context(|| format!("{} is invalid", file.display()))?;
-    if !record::is_unchanged(part, &run.commit, workspace) {
+    let mut run: Unfinished = toml::from_str(&text).with_context(|| format!("{} is invalid", file.display()))?;
+    let Some((commit, changed)) = record::continuation(part, &run.commit, workspace)? else {
         eprintln!("{} does not apply: this checkout has other code than its commit, or lacks that", file.display());
         return Ok(None);
-    }
-    Ok(Some(run))
+    };
+    run.phases.retain(|name, _| !changed.contains(&name.as_str()));
+    Ok(Some(Unfinished { commit, ..run }))
 }
 
 /// Keeps the file of a run that has come further.
