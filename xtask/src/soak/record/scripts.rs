@@ -54,8 +54,8 @@ mod tests {
 
     fn phase_of(test: &str) -> String {
         let selects_it = |word: &String| {
-            let text = word.strip_prefix("test(").and_then(|rest| rest.strip_suffix(')'));
-            text.is_some_and(|text| test.contains(text))
+            let pattern = word.strip_prefix("test(").and_then(|rest| rest.strip_suffix(')'));
+            pattern.is_some_and(|pattern| test.contains(pattern))
         };
         let phase = server_phases().into_iter().find(|phase| phase.words.iter().any(selects_it));
         phase.unwrap_or_else(|| panic!("{test} is no phase of the part `server`")).name
