@@ -9,6 +9,7 @@ mod fixture;
 mod libvirt;
 mod live;
 mod metal;
+mod nfs_clients;
 mod offline;
 mod pool_images;
 #[path = "../daemon/trust.rs"]

@@ -8,6 +8,7 @@ use berth_model::storage::*;
 use crate::fixture::*;
 use crate::libvirt::TestLibvirt;
 use crate::live::{prepare_vm, write};
+use crate::nfs_clients::check_backups_of_two_clients;
 use crate::offline::check_snapshots;
 use crate::trust::TestAuthority;
 
@@ -18,7 +19,7 @@ const SET_UP: &str = "
     echo 'activation { udev_sync=0 udev_rules=0 monitoring=0 } global { thin_check_executable=\"\" }' > /etc/lvm/lvm.conf
     vgcreate group /dev/vdb
     lvcreate --type thin-pool --size 200M --name thin group
-    mkdir -p /dev/disk/by-id /srv/export /mnt/nfs
+    mkdir -p /dev/disk/by-id /srv/export /mnt/nfs /mnt/other /var/lib/swtpm-localca
     ln -sf /dev/sda /dev/disk/by-id/lun
     ln -sf /dev/vda /dev/disk/by-id/root
     mount -t tmpfs tmpfs /srv/export
@@ -26,7 +27,8 @@ const SET_UP: &str = "
     exportfs -o rw,no_root_squash,fsid=0 127.0.0.1:/srv/export
     rpc.mountd -N 3 > /dev/null 2>&1
     rpc.nfsd -N 3 --grace-time 10 --lease-time 10
-    mount -t nfs4 127.0.0.1:/ /mnt/nfs";
+    mount -t nfs4 127.0.0.1:/ /mnt/nfs
+    mount -t nfs4 -o nosharecache 127.0.0.1:/ /mnt/other";
 
 const BOOT: &str = "
     truncate -s 300M lvm
@@ -56,6 +58,7 @@ async fn lvm_lun_and_nfs_hold_disks() {
         return run_in_machine();
     }
     shell(SET_UP);
+    check_backups_of_two_clients(["/mnt/nfs", "/mnt/other"].map(Path::new));
     let (libvirt, _libvirtd) = TestLibvirt::with_libvirtd();
     let host = Host::new(&TestAuthority::new(), "h1", &libvirt.uri);
     let image = host.import().await;
