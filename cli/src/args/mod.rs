@@ -368,6 +368,11 @@ impl Args {
     pub(crate) fn from_matches(command: &mut clap::Command, matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut args = Self::from_arg_matches(matches).map_err(|error| error.format(command))?;
         args.global.is_project_given = matches.value_source("project") != Some(ValueSource::DefaultValue);
+        if let (Command::Apply(apply), Some((_, options))) = (&mut args.command, matches.subcommand())
+            && options.value_source("wait_timeout") != Some(ValueSource::DefaultValue)
+        {
+            apply.job_timeout = Some(apply.wait_timeout);
+        }
         if args.global.output == Output::Csv && !args.command.prints_csv() {
             return Err(csv_error(command));
         }
@@ -416,9 +421,12 @@ pub(crate) struct Apply {
     /// Wait until the new VMs run, and until policies, load balancers and addresses are in force
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Maximum time to wait for each object
+    /// Maximum time to wait for each object; the job of a new volume or image has a limit only if this is given
     #[arg(long, value_name = "SPAN", value_parser = crate::duration::parse, default_value = "5m")]
     pub(crate) wait_timeout: Duration,
+    /// `wait_timeout` unless that has its default, which is too short for a large import.
+    #[arg(skip)]
+    pub(crate) job_timeout: Option<Duration>,
 }
 
 /// What one value of `--prune` stands for.
@@ -487,6 +495,16 @@ mod tests {
         let mut command = crate::command();
         let matches = command.try_get_matches_from_mut(words.split(' '))?;
         Args::from_matches(&mut command, &matches)
+    }
+
+    #[test]
+    fn apply_limits_jobs_only_when_asked() {
+        let limit = |words| match parse(words).unwrap().command {
+            Command::Apply(apply) => apply.job_timeout,
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(limit("berth apply -f a"), None);
+        assert_eq!(limit("berth apply -f a --wait-timeout 5m"), Some(Duration::from_secs(300)));
     }
 
     #[test]

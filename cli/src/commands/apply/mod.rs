@@ -29,6 +29,7 @@ use super::delete::{self, DeletedObject};
 use super::request::send;
 use super::vm::create::creation_goal;
 use super::{Session, account, network_object};
+use crate::args::common::JobWaitArgs;
 use crate::args::{Apply, Output};
 use crate::client::RequestKind;
 use crate::exit::ExitStatus;
@@ -137,6 +138,7 @@ pub(super) struct Options {
     /// Whether a running VM may be restarted for a change that needs it.
     pub(super) restart: bool,
     pub(super) wait_timeout: Duration,
+    pub(super) job_waiting: JobWaitArgs,
     /// By project. The API can only list secrets, which once for each would take quadratic time.
     pub(super) secret_names: BTreeMap<String, BTreeSet<String>>,
 }
@@ -209,12 +211,14 @@ pub(super) async fn run(
 ) -> Result<ExitStatus, Failure> {
     let mut surplus = Box::pin(prune::choose(&mut session, &apply, &objects)).await?;
     put_first_account_first(&mut session, &mut objects).await?;
-    let Apply { files: _, dry_run, diff, prune: _, all_projects: _, yes: _, restart, wait, wait_timeout } = apply;
+    let Apply { files: _, dry_run, diff, prune: _, all_projects: _, yes: _, restart, wait, wait_timeout, job_timeout } =
+        apply;
     let dry_run = dry_run || diff;
     let default_project = session.global.project.clone();
     let (mut results, mut plans, mut created) = (Vec::new(), Vec::new(), Vec::new());
     let (mut worst, mut programmed) = (ExitStatus::Ok, Vec::new());
-    let mut options = Options { restart, wait_timeout, ..Options::default() };
+    let job_waiting = JobWaitArgs { wait_timeout: job_timeout, ..JobWaitArgs::default() };
+    let mut options = Options { restart, wait_timeout, job_waiting, ..Options::default() };
     let mut failed_policies = FailedPolicies::default();
     for object in objects {
         let project = project_of(&object, &default_project).to_owned();

@@ -17,7 +17,6 @@ use super::difference::{Difference, differences};
 use super::dry_run::change;
 use super::{Change, Options};
 use crate::args::account::Grant;
-use crate::args::common::JobWaitArgs;
 use crate::client::RequestKind;
 use crate::commands::request::{command_in, none_if_not_found, plain_write, send};
 use crate::commands::{
@@ -366,7 +365,7 @@ pub(super) async fn apply_volume(
         let answer =
             change!(session, options, &request_kind, volume::service_client, create_volume as CreateVolume, request)?;
         if let Some(job) = answer.and_then(|answer| answer.volume?.job) {
-            Box::pin(job::wait::finish(session, job.into(), JobWaitArgs::default())).await?;
+            Box::pin(job::wait::finish(session, job.into(), options.job_waiting)).await?;
         }
         return Ok(Change::Created);
     };

@@ -13,7 +13,6 @@ use super::difference::{Difference, differences};
 use super::dry_run::change;
 use super::objects::{to_json, unchanged_or_error};
 use super::{Change, Options};
-use crate::args::common::JobWaitArgs;
 use crate::commands::request::{none_if_not_found, plain_write, qualified_secret};
 use crate::commands::{Session, image, job, machine_details, migration, pool, storageclass};
 use crate::failure::Failure;
@@ -233,7 +232,7 @@ pub(super) async fn apply_image(
         if is_private {
             image::private::check_import(session, &name, &job, Image::PRIVATE_KEPT).await?;
         }
-        job::wait::finish(session, job, JobWaitArgs::default()).await?;
+        job::wait::finish(session, job, options.job_waiting).await?;
     }
     Ok(Change::Created)
 }

@@ -5,6 +5,8 @@ use std::path::Path;
 use berth_integration::World;
 use serde_json::Value;
 
+use crate::file_server::FileServer;
+
 /// Three small VMs that stay stopped; the second one has this image.
 fn three_vms(image: &str) -> String {
     let vm = |name: &str, image: &str| {
@@ -254,4 +256,18 @@ spec:
     let unprotected = apply(&format!("{}{}", policy.replace("8443", "70000"), three_vms("tiny")), &[]).await;
     assert!(unprotected.err.contains("shop/part-1 is left as it is, because NetworkPolicy"), "{unprotected:#?}");
     cli.run(&["vm", "show", "part-1", "--project", "shop"]).await.assert_failed(1, "BE-2002");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn given_timeout_ends_the_wait_for_an_import() {
+    let world = World::up_with_empty_machines(1, 0, 1).await;
+    let server = FileServer::start(&world, vec![0; 4096]).await;
+    server.is_stalled.send_replace(true);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let image =
+        format!("apiVersion: berth/v1\nkind: Image\nmetadata: {{ name: slow }}\nspec: {{ url: '{}' }}", server.url());
+    std::fs::write(&file, image).unwrap();
+    let applied = world.cli().run(&["apply", "-f", file.path().to_str().unwrap(), "--wait-timeout", "1s"]).await;
+    assert_eq!(applied.exit, Some(1), "{applied:#?}");
+    assert!(applied.err.contains("timed out after 1 s; the cluster continues to import"), "{applied:#?}");
 }
