@@ -199,7 +199,7 @@ impl LibvirtBackend {
     }
 }
 
-fn is_paused_by_disk(domain: &Domain) -> Result<bool, DomainAccessError> {
+pub(crate) fn is_paused_by_disk(domain: &Domain) -> Result<bool, DomainAccessError> {
     Ok(domain.get_state()? == (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_IOERROR.cast_signed()))
 }
 

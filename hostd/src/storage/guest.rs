@@ -266,6 +266,7 @@ impl HostStorage {
             let message = "a storage job needs it paused for a moment".into();
             return Err(BackendError::Failed { reason: "StorageJob", operation: format!("resuming VM {vm}"), message });
         }
+        self.libvirt.reclaim_disks(vm)?;
         self.libvirt.resume(vm)
     }
 }

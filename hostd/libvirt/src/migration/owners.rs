@@ -1,7 +1,8 @@
 //! Keeps shared disks with the user of their VM while one of its two domains ends.
 //!
 //! Libvirt leaves them alone on the shared file systems that it knows, such as NFS. On others it gives them back to root, and
-//! the remaining QEMU, which opens its disks again when it continues, would fail.
+//! the remaining QEMU, which opens its disks again when it continues, would fail. After a failover it does so on NFS too,
+//! whenever the former host reaches its pool again, and the guest on the new host is then paused with an I/O error.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, chown};
@@ -12,7 +13,8 @@ use berth_model::VmUid;
 use roxmltree::Document;
 use virt::domain::Domain;
 
-use crate::block::{LiveDisk, read_disks, unexpected};
+use super::source::unless_stopped;
+use crate::block::{LiveDisk, is_paused_by_disk, read_disks, unexpected};
 use crate::inspect::DomainAccessError;
 use crate::live_xml;
 use crate::metadata::child;
@@ -55,6 +57,17 @@ impl DiskOwners {
 }
 
 impl crate::LibvirtBackend {
+    /// If a disk has paused a VM, gives it those that root has taken. One with any other owner may belong to another VM by now.
+    pub fn reclaim_disks(&self, vm: VmUid) -> Result<(), BackendError> {
+        let read = |domain: &Domain| is_paused_by_disk(domain)?.then(|| DiskOwners::required_by(domain)).transpose();
+        let owners = self.run_on_disks(vm, "reading the disks of", read);
+        if let Some(DiskOwners(mut files)) = unless_stopped(owners)?.flatten() {
+            files.retain(|(path, _)| fs::metadata(path).is_ok_and(|file| file.uid() == 0));
+            DiskOwners(files).restore();
+        }
+        Ok(())
+    }
+
     /// Forces off a domain whose disks another host may use by now. `kill` ends its process.
     pub fn force_off_keeping_owners(
         &self,

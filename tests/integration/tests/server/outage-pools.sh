@@ -4,7 +4,7 @@ if [ "$number" = 1 ]; then
     mkdir /srv/old
     exportfs -o rw,no_root_squash,fsid=1 10.0.0.0/24:/srv/old
 fi
-wait_until mount -t nfs -o vers=3,lookupcache=positive 10.0.0.1:/srv/old /mnt/nfs3
+wait_until mount -t nfs -o vers=3 10.0.0.1:/srv/old /mnt/nfs3
 truncate -s 7G lvm.img
 vgcreate group "$(losetup --find --show lvm.img)"
 lvcreate --type thin-pool --size 6G --name thin group

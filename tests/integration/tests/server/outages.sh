@@ -55,6 +55,11 @@ wait_until sh -c "[ \"\$(berth host show h2 --output json | jq '.status.eviction
 berth vm console db --new --until 'synced ' --timeout 5m > /dev/null
 disk=/mnt/nfs/pool/$(berth volume show records --output json | jq --raw-output .metadata.uid).qcow2
 expect 'owner of the disk' "$(stat --format %u "/proc/$(qemu_of db)")" "$(stat --format %u "/srv/export/${disk#/mnt/nfs/}")"
+
+step 'a former host gives the disk back to root'
+chown root "/srv/export/${disk#/mnt/nfs/}"
+wait_until sh -c "[ \$(stat --format %u '/srv/export/${disk#/mnt/nfs/}') != 0 ]"
+berth vm console db --new --until 'synced ' --timeout 5m > /dev/null
 berth vm stop db --force
 qemu-img convert -O raw "$disk" records.raw
 expect 'boots that wrote, one after the other' 2 "$(tr -d '\0' < records.raw | cut -d ' ' -f 2 | uniq | wc -l)"

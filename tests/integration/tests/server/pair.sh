@@ -10,7 +10,11 @@ mkdir -p /mnt/nfs
 if [ "$number" = 1 ]; then
     mkdir -p /srv/export/pool
     printf '[nfsd]\ngrace-time=10\n' > /etc/nfs.conf
+    # No delegations, as the manual advises.
+    sysctl fs.leases-enable=0
     systemctl start nfs-server
     exportfs -o rw,no_root_squash,fsid=0 10.0.0.0/24:/srv/export
 fi
+# The scripts wait for each other's files, so they must see new ones at once. The pool has the default options, as at most sites.
 wait_until mount -t nfs4 -o lookupcache=positive 10.0.0.1:/ /mnt/nfs
+mount -t nfs4 10.0.0.1:/pool /mnt/nfs/pool
