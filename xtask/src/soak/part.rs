@@ -74,8 +74,8 @@ impl Part {
             Self::GuestCluster | Self::Install | Self::Release => 45,
             Self::Properties | Self::Raft => 60,
             Self::Ceph => 90,
-            Self::Server => 120,
-            Self::Appliance | Self::Fuzz | Self::Sim => 240,
+            Self::Appliance | Self::Fuzz => 240,
+            Self::Server | Self::Sim => 360,
         }
     }
 

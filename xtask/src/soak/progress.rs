@@ -186,6 +186,17 @@ mod tests {
     }
 
     #[test]
+    fn phase_with_changed_script_runs_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut first = open(&dir, None, Some(5));
+        first.add("tutorial", 1, true).unwrap();
+        first.add("failover", 2, true).unwrap();
+        let continued = first.stored.continued_at("def".to_owned(), &["failover"]);
+        let mut second = open(&dir, Some(continued), None);
+        assert_eq!(["tutorial", "failover"].map(|phase| second.seconds_of(phase)), [Some(1), None]);
+    }
+
+    #[test]
     fn furthest_run_is_continued() {
         let dir = tempfile::tempdir().unwrap();
         let run = |seed, phases: &[&str]| {
