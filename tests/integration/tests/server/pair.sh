@@ -10,8 +10,6 @@ mkdir -p /mnt/nfs
 if [ "$number" = 1 ]; then
     mkdir -p /srv/export/pool
     printf '[nfsd]\ngrace-time=10\n' > /etc/nfs.conf
-    # No delegations, as the manual advises.
-    sysctl fs.leases-enable=0
     systemctl start nfs-server
     exportfs -o rw,no_root_squash,fsid=0 10.0.0.0/24:/srv/export
 fi
