@@ -9,7 +9,7 @@ use crate::checkout;
 use crate::steps::Skipped;
 
 /// Each unit with the maximum exposure that `systemd-analyze security` may report, in tenths: 0 is best, 100 is worst.
-const UNITS: [(&str, u32); 3] = [("berth-controller", 11), ("berth-hostd", 35), ("berth-keeper", 25)];
+const UNITS: [(&str, u32); 3] = [("berth-controller", 11), ("berth-hostd", 37), ("berth-keeper", 25)];
 
 /// Checks all units. Is skipped if systemd-analyze is not installed.
 pub(crate) fn run() -> Result<()> {

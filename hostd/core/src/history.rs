@@ -109,6 +109,8 @@ pub enum DiskFaultCause {
     NoSpace,
     /// Any other error, such as a lost connection to the storage.
     IoError,
+    /// An NFS server has revoked the locks of the guest's QEMU, and the host has failed to take them again.
+    LostLocks,
 }
 
 /// Longest delay after consecutive failed steps. It is short, so that a VM is stopped or removed soon.

@@ -259,6 +259,11 @@ pub(crate) fn plan_for<'a>(
             continue;
         }
         if let Some(next_try) = case.progress.next_try.filter(|next_try| *next_try > now.boot) {
+            // A resume that has failed must not hide why the guest is paused.
+            if let (LedgerEntry::Present(desired_vm), Some(fault)) = (entry, case.progress.disk_fault) {
+                let (reason, message) = case.describe_disk_fault(desired_vm, fault);
+                all.add_note(*vm, reason, message);
+            }
             all.schedule_wake(next_try);
             continue;
         }

@@ -60,6 +60,7 @@ impl Migrations {
         locations: &DiskLocations,
     ) -> Result<(), BackendError> {
         self.end_departure(vm);
+        self.backend.storage().check_has_locks(vm)?;
         let GuestFiles { seed, uefi_variables, spare_slots } =
             self.backend.prepare_departure(vm, &order.local_disks, locations)?;
         // Not in the background, where it could follow the cancellation.
@@ -86,7 +87,7 @@ impl Migrations {
 
     pub(super) fn stay(&self, vm: VmUid, resume: bool) -> Result<(), BackendError> {
         self.end_departure(vm);
-        self.backend.libvirt().cancel_migration(vm, resume)
+        self.backend.libvirt().cancel_migration(vm, resume && !self.backend.storage().lacks_locks(vm))
     }
 
     pub(super) fn release(&self, vm: VmUid) -> Result<(), BackendError> {

@@ -56,13 +56,16 @@ fn find_fault(storage: &HostStorage, vm: VmUid, check: u32) -> Option<DiskFault>
         return Some(fault);
     }
     let (disk, cause) = storage.libvirt.failed_disk(vm).ok()??;
+    let cause = if storage.lacks_locks(vm) { DiskFaultCause::LostLocks } else { cause };
     let may_retry = match cause {
         // Ceph has just been found to work.
         _ if matches!(disk.kind, DiskKind::Rbd(_)) => check.is_multiple_of(CHECKS_PER_TRY_AFTER_ERROR),
         DiskFaultCause::NoSpace => {
             free_space_for(&disk.path).ok().flatten().map_or(check == 0, |free| free >= MIN_FREE)
         }
-        DiskFaultCause::IoError => check.is_multiple_of(CHECKS_PER_TRY_AFTER_ERROR) && is_readable(&disk.path),
+        DiskFaultCause::IoError | DiskFaultCause::LostLocks => {
+            check.is_multiple_of(CHECKS_PER_TRY_AFTER_ERROR) && is_readable(&disk.path)
+        }
     };
     Some(DiskFault { volume: disk.volume?, cause, may_retry })
 }

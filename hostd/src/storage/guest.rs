@@ -144,7 +144,10 @@ impl Tasks {
 
     /// The caller holds [`Self::guest_lock`].
     pub(super) fn with_guest<T>(&self, vm: VmUid, work: impl FnOnce(&mut Guest<'_>) -> Result<T>) -> Result<T> {
-        let result = work(&mut Guest { tasks: self, vm, interference: Interference::default() });
+        let result = match self.storage.check_has_locks(vm) {
+            Ok(()) => work(&mut Guest { tasks: self, vm, interference: Interference::default() }),
+            Err(error) => Err(error.into()),
+        };
         self.release_guest(vm);
         if result.is_err() && self.storage.libvirt.live_domain(vm)?.is_none() {
             return Err(Wait::Guest("has stopped").into());
@@ -266,7 +269,7 @@ impl HostStorage {
             let message = "a storage job needs it paused for a moment".into();
             return Err(BackendError::Failed { reason: "StorageJob", operation: format!("resuming VM {vm}"), message });
         }
-        self.libvirt.reclaim_disks(vm)?;
+        self.regain_disks(vm)?;
         self.libvirt.resume(vm)
     }
 }

@@ -27,6 +27,7 @@ mod pool_images;
 mod probe;
 pub mod reader;
 mod record;
+mod regain;
 mod search;
 mod servers;
 mod stream;
@@ -93,6 +94,8 @@ pub struct HostStorage {
     interrupted_vms: Mutex<HashMap<VmUid, bool>>,
     /// VMs that the last scan found paused, other than by a migration. One that is starting is paused too.
     paused_vms: Mutex<HashSet<VmUid>>,
+    /// The last attempt of each VM to regain its disks, if that has not ended in time.
+    late_attempts: Mutex<HashMap<VmUid, std::thread::JoinHandle<()>>>,
     /// According to the last scan.
     guest_states: Mutex<HashMap<VmUid, GuestState>>,
     /// The placement of each guest that runs or is paused, according to the last scan.
@@ -123,6 +126,7 @@ impl HostStorage {
             pool_returned: tokio::sync::Notify::new(),
             interrupted_vms: Mutex::default(),
             paused_vms: Mutex::default(),
+            late_attempts: Mutex::default(),
             guest_states: Mutex::default(),
             running_placements: Mutex::default(),
             noted_vms: Mutex::default(),

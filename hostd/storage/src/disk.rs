@@ -22,7 +22,7 @@ use crate::pool::group::GroupPool;
 use crate::pool::{CloneSource, Pool, Pools};
 use crate::sidecar::{Sidecar, scratch_name};
 use crate::sparse::{self, BlockHasher, Blocks};
-use crate::{StorageError, directory, layout, moved, qemu_img};
+use crate::{StorageError, directory, layout, locks, moved, qemu_img};
 
 /// A disk, whether it exists or not.
 #[derive(Debug)]
@@ -270,12 +270,12 @@ impl Disk {
 
     /// Opens it for reading. No QEMU can write to it until the file is closed.
     pub fn lock(&self) -> Result<File, StorageError> {
-        sparse::lock(self.open()?, &self.path)
+        locks::lock(self.open()?, &self.path)
     }
 
     /// Fails if a guest may write to it. Outside Ceph, none can begin to until the result is dropped.
     pub fn exclude_writers(&self) -> Result<Vec<File>, StorageError> {
-        let lower = self.lower.iter().map(|path| sparse::lock(directory::open_path(path)?, path));
+        let lower = self.lower.iter().map(|path| locks::lock(directory::open_path(path)?, path));
         match self.pool.as_ceph() {
             Some(ceph) => ceph.check_no_writer(self.location.file.id).map(|()| Vec::new()),
             None => lower.chain([self.lock()]).collect(),

@@ -18,6 +18,7 @@ pub mod images;
 mod iso;
 pub mod layers;
 mod layout;
+pub mod locks;
 pub mod monitor;
 pub mod moved;
 pub mod netconfig;
@@ -77,6 +78,8 @@ pub enum StorageError {
     DiskMoved { place: String },
     #[error("the disk {} is in use by a guest or another program; stop that first", .0.display())]
     InUse(PathBuf),
+    #[error("the NFS server has revoked this host's locks on {}, and {reason}", path.display())]
+    LocksLost { path: PathBuf, reason: &'static str },
     /// Passes by itself if the client has died.
     #[error("the disk {} is in use by the Ceph client {clients}; Ceph gives up a dead one after 30 s", path.display())]
     OpenInCeph { path: PathBuf, clients: String },
@@ -125,6 +128,7 @@ impl StorageError {
             Self::DiskMismatch { .. } => "OtherDisk",
             Self::DiskMissing(_) => "DiskMissing",
             Self::DiskMoved { .. } => "DiskMoved",
+            Self::LocksLost { .. } => "DiskError",
             Self::InUse(_) | Self::OpenInCeph { .. } => "DeviceInUse",
             Self::Ceph(error) if error.is(Errno::ENOSPC) || error.is(Errno::EDQUOT) => "NoSpace",
             Self::Pool(_) | Self::Ceph(_) | Self::Hypervisor(_) => "PoolUnavailable",

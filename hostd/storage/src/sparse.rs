@@ -1,21 +1,15 @@
-//! Reads files and devices without their zeros, and locks them as QEMU does.
+//! Reads files and devices without their zeros.
 //!
-//! Disks are mostly zeros, so skipping those saves most of a copy and keeps its target thin. The locks are QEMU's own,
-//! so they also work against a guest or tool that Berth does not know of.
+//! Disks are mostly zeros, so skipping those saves most of a copy and keeps its target thin.
 
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom};
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
 
 use berth_model::image::Sha256Digest;
 use nix::errno::Errno;
-use nix::fcntl::{FcntlArg, fcntl};
-use nix::libc;
 use nix::unistd::{Whence, lseek};
 use sha2::{Digest as _, Sha256};
-
-use crate::StorageError;
 
 /// The size of a qcow2 cluster. Stored checksums depend on it.
 const BLOCK_BYTES: usize = 64 << 10;
@@ -76,28 +70,4 @@ impl BlockHasher {
     pub fn finish(self, length: u64) -> Sha256Digest {
         Sha256Digest(self.0.chain_update(length.to_be_bytes()).finalize().into())
     }
-}
-
-/// Fails if the file at this path is being written. Otherwise no QEMU can begin to until it is closed.
-pub(crate) fn lock(file: File, path: &Path) -> Result<File, StorageError> {
-    let is_unused = exclude_writers(&file).map_err(StorageError::io("locking", path))?;
-    if is_unused { Ok(file) } else { Err(StorageError::InUse(path.into())) }
-}
-
-/// Keeps QEMU and its tools from writing to the file until it is closed. Returns `false` if one of them is writing.
-pub(crate) fn exclude_writers(file: &File) -> io::Result<bool> {
-    /// QEMU locks these bytes to say that it writes, and that nobody else may.
-    const WRITES: i64 = 101;
-    const FORBIDS_WRITES: i64 = 201;
-    let lock = |kind: i32, byte| libc::flock {
-        l_type: kind.try_into().expect("lock types are small numbers"),
-        l_whence: 0,
-        l_start: byte,
-        l_len: 1,
-        l_pid: 0,
-    };
-    fcntl(file, FcntlArg::F_OFD_SETLK(&lock(libc::F_RDLCK, FORBIDS_WRITES)))?;
-    let mut writer = lock(libc::F_WRLCK, WRITES);
-    fcntl(file, FcntlArg::F_OFD_GETLK(&mut writer))?;
-    Ok(i32::from(writer.l_type) == libc::F_UNLCK)
 }

@@ -51,6 +51,10 @@ fn id_of(dir: &Path) -> nix::Result<i32> {
 }
 
 impl QemuProcess {
+    pub fn id(&self) -> std::io::Result<i32> {
+        Ok(id_of(&self.dir)?)
+    }
+
     /// Differs for every process of a boot.
     pub fn identity(&self) -> String {
         format!("{} {}", self.dir.display(), self.started)
@@ -61,7 +65,7 @@ impl QemuProcess {
     /// A signal to the process would go to its main thread. While that waits for NFS, the others would go on.
     #[expect(unsafe_code, reason = "tgkill has no wrapper")]
     pub fn suspend(&self) -> std::io::Result<()> {
-        let process = id_of(&self.dir)?;
+        let process = self.id()?;
         for entry in fs::read_dir(self.dir.join("task"))? {
             let thread = id_of(&entry?.path())?;
             // SAFETY: the call takes only numbers.
@@ -75,7 +79,7 @@ impl QemuProcess {
     }
 
     pub fn kill(&self) -> std::io::Result<()> {
-        Ok(nix::sys::signal::kill(nix::unistd::Pid::from_raw(id_of(&self.dir)?), nix::sys::signal::Signal::SIGKILL)?)
+        Ok(nix::sys::signal::kill(nix::unistd::Pid::from_raw(self.id()?), nix::sys::signal::Signal::SIGKILL)?)
     }
 
     /// `None` if the domain does not run.

@@ -2,7 +2,7 @@
 
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::session::DesiredVm;
-use berth_model::storage::{DiskLocation, Pool, PoolKind, VmStorage};
+use berth_model::storage::{DiskLocation, Pool, VmStorage};
 use berth_model::vm::Observed;
 use berth_model::volume::{Disk, VolumeSource};
 use berth_model::{Name, VmUid, VolumeUid};
@@ -110,17 +110,20 @@ impl VmContext<'_> {
                     "pool {pool} is full, so {disk} cannot be written; the VM resumes by itself when there is free space"
                 ),
             ),
-            DiskFaultCause::IoError => {
-                let is_shared =
-                    location.is_some_and(|location| matches!(location.pool.kind, PoolKind::SharedDirectory { .. }));
-                let exception =
-                    if is_shared { ", but needs a restart if its host has lost its locks on NFS" } else { "" };
-                let message = format!(
+            DiskFaultCause::IoError => (
+                "DiskError",
+                format!(
                     "{disk} in pool {pool} has an I/O error; check the storage and the host's connection to it; the VM \
-                     resumes by itself when the disk works again{exception}"
-                );
-                ("DiskError", message)
-            }
+                     resumes by itself when the disk works again"
+                ),
+            ),
+            DiskFaultCause::LostLocks => (
+                "DiskError",
+                format!(
+                    "its host has lost its NFS locks on {disk} in pool {pool}, and cannot safely take them again; the \
+                     host's log says why; if this lasts, make sure that nothing else uses the disk, and restart the VM by force"
+                ),
+            ),
         }
     }
 

@@ -11,6 +11,7 @@ use berth_model::volume::{Disk, DiskBus};
 use super::*;
 use crate::device::Device;
 use crate::history::StepKind;
+use crate::history::{DiskFault, DiskFaultCause};
 use crate::hotplug::{HotplugState, RepeatedRequest};
 use crate::ledger::Ledger;
 use crate::shared_cpus::CpuAffinity;
@@ -440,8 +441,11 @@ fn disks_are_opened_only_when_located_and_without_job() {
 
 #[test]
 fn guest_resumes_when_its_disk_works_again() {
-    use crate::history::{DiskFault, DiskFaultCause};
-    for (cause, reason) in [(DiskFaultCause::NoSpace, "PoolFull"), (DiskFaultCause::IoError, "DiskError")] {
+    for (cause, reason) in [
+        (DiskFaultCause::NoSpace, "PoolFull"),
+        (DiskFaultCause::IoError, "DiskError"),
+        (DiskFaultCause::LostLocks, "DiskError"),
+    ] {
         let host = |may_retry, is_pause_requested| {
             let mut desired = desired_vm(1, 5);
             desired.power.paused = is_pause_requested;
@@ -453,4 +457,13 @@ fn guest_resumes_when_its_disk_works_again() {
         assert_eq!(host(true, false).step_names(), ["resume"]);
         assert_eq!(host(true, true).plan().steps, []);
     }
+}
+
+#[test]
+fn disk_fault_is_reported_after_a_failed_resume() {
+    let disk_fault = Some(DiskFault { volume: volume_uid(1), cause: DiskFaultCause::LostLocks, may_retry: true });
+    let next_try = Some(BootTime::from_millis(50_500));
+    let host = Host::new(&[always_entry(1, 5)], vec![observed_domain(1, 5, DomainState::Paused)])
+        .with_progress(VmProgress { next_try, disk_fault, ..VmProgress::default() });
+    assert_eq!((host.step_names(), host.note_reason()), (vec![], Some("DiskError")));
 }

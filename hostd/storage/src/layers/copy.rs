@@ -18,7 +18,7 @@ use crate::disk::Content;
 use crate::images::BaseImage;
 use crate::sidecar::Sidecar;
 use crate::sparse::{self, Blocks};
-use crate::{StorageError, directory};
+use crate::{StorageError, directory, locks};
 
 const LIST: &str = "list";
 /// Large enough that waiting for the answer to each costs little.
@@ -65,7 +65,7 @@ impl TreeFiles {
                 !path.try_exists().map_err(StorageError::io("opening", &path))?
             };
             if !is_left_out {
-                let file = sparse::lock(directory::open_path(&path)?, &path)?;
+                let file = locks::lock(directory::open_path(&path)?, &path)?;
                 files.push((part, path, file));
             }
         }

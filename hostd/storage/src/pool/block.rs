@@ -17,7 +17,7 @@ use crate::directory::Directory;
 use crate::images::BaseImage;
 use crate::monitor::Monitor;
 use crate::overlay::DiskDirectory;
-use crate::{StorageError, sparse};
+use crate::{StorageError, locks, sparse};
 
 pub(super) const DEVICE_DIR: &str = "/dev/disk/by-id";
 /// Bytes that are erased between two checks for cancellation.
@@ -177,7 +177,7 @@ fn find_logical_volume(sysfs: &Path, device: &OsStr) -> Option<String> {
 pub(super) fn erase(path: &Path, monitor: &Monitor) -> Result<(), StorageError> {
     let failed = |error| StorageError::io("erasing", path)(error);
     let device = File::options().read(true).write(true).open(path).map_err(failed)?;
-    if !sparse::exclude_writers(&device).map_err(failed)? {
+    if !locks::exclude_writers(&device).map_err(failed)? {
         return Err(StorageError::InUse(path.into()));
     }
     let size = sparse::length_of(&device).map_err(failed)?;

@@ -14,8 +14,7 @@ pub mod server;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::fs::File;
-use std::io::Read as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -219,11 +218,15 @@ pub fn free_space_for(path: &Path) -> Result<Option<Bytes>, StorageError> {
 
 /// Whether the start of the disk at this path can be read from its storage, and not only from the page cache.
 pub fn is_readable(path: &Path) -> bool {
+    let direct = File::options().read(true).custom_flags(nix::libc::O_DIRECT).open(path);
+    direct.or_else(|_| File::open(path)).and_then(|disk| read_first_block(&disk)).is_ok()
+}
+
+pub(crate) fn read_first_block(disk: &File) -> std::io::Result<()> {
     /// Direct I/O needs an aligned buffer.
     #[repr(align(4096))]
     struct Block([u8; 4096]);
-    let direct = File::options().read(true).custom_flags(nix::libc::O_DIRECT).open(path);
-    direct.or_else(|_| File::open(path)).and_then(|mut disk| disk.read(&mut Block([0; 4096]).0)).is_ok()
+    disk.read_at(&mut Block([0; 4096]).0, 0).map(drop)
 }
 
 /// Copies an image to a device that reads as zeros.

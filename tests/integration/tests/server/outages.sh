@@ -1,9 +1,16 @@
-# The NFS server hangs for all hosts and for one; a thin volume of $thin_gib GiB migrates; the cluster shuts down.
+# The NFS server hangs for all hosts and for one, and revokes locks; a thin volume of $thin_gib GiB migrates; the cluster shuts down.
 trap 'echo "failed: $BASH_COMMAND" >&2; berth vm list; berth ha status; berth migration list; show_logs; nft delete table cut; touch /srv/export/failed; sleep 60' ERR
 cut_off() { nft "add table cut; add chain cut in { type filter hook input priority 0; ip saddr $1 tcp dport 2049 drop; }"; }
 runs_on() { [ "$(vm_field "$1" '.status.host + " " + .status.phase')" = "$2 Running" ]; }
 status_says() { [[ $(berth ha status) == *"$1"* ]]; }
 status_lacks() { ! status_says "$1"; }
+db_writes() { berth vm console db --new --until 'synced ' --timeout 5m > /dev/null; }
+db_says() { [[ $(berth vm show db --output json) == *"$1"* ]]; }
+revoke_locks() { echo expire > "$(dirname "$(grep -l 'address: "10.0.0.1:' /proc/fs/nfsd/clients/*/info)")/ctl"; }
+count_renewals() { journalctl --unit berth-hostd | grep 'took the locks again' | grep -c "$disk" || true; }
+has_renewed_again() { [ "$(count_renewals)" -gt "$renewals" ]; }
+count_refusals() { journalctl --unit berth-hostd | grep -c 'opened it for writing since'; }
+has_refused_again() { [ "$(count_refusals)" -gt "$refusals" ]; }
 small=(--cpus 1 --memory 128MiB --performance density --grace 1s)
 
 step 'guests on the second host'
@@ -36,7 +43,7 @@ wait_until status_says 'nor can any other host'
 sleep 45
 nft delete table cut
 wait_until status_lacks 'cannot use pool'
-berth vm console db --new --until 'synced ' --timeout 5m > /dev/null
+db_writes
 wait_until runs_on db h2
 
 step 'the server hangs for the second host'
@@ -52,14 +59,36 @@ expect 'host of the guest on NFS 3' h2 "$(vm_field old .status.host)"
 guest_prints db 'synced '
 nft delete table cut
 wait_until sh -c "[ \"\$(berth host show h2 --output json | jq '.status.evictions | length')\" = 0 ]"
-berth vm console db --new --until 'synced ' --timeout 5m > /dev/null
+db_writes
 disk=/mnt/nfs/pool/$(berth volume show records --output json | jq --raw-output .metadata.uid).qcow2
-expect 'owner of the disk' "$(stat --format %u "/proc/$(qemu_of db)")" "$(stat --format %u "/srv/export/${disk#/mnt/nfs/}")"
+on_server=/srv/export/${disk#/mnt/nfs/}
+expect 'owner of the disk' "$(stat --format %u "/proc/$(qemu_of db)")" "$(stat --format %u "$on_server")"
 
 step 'a former host gives the disk back to root'
-chown root "/srv/export/${disk#/mnt/nfs/}"
-wait_until sh -c "[ \$(stat --format %u '/srv/export/${disk#/mnt/nfs/}') != 0 ]"
-berth vm console db --new --until 'synced ' --timeout 5m > /dev/null
+chown root "$on_server"
+wait_until sh -c "[ \$(stat --format %u '$on_server') != 0 ]"
+db_writes
+
+step 'the server revokes the locks'
+renewals=$(count_renewals)
+revoke_locks
+wait_until has_renewed_again
+db_writes
+refused 'Failed to get shared "write" lock' qemu-img info "$on_server"
+
+step 'another program writes while the locks are revoked'
+berth vm pause db
+revoke_locks
+qemu-io --format raw --cmd 'sleep 3600000' "$on_server" &
+writer=$!
+wait_until grep -rq ' 100 101$' "/proc/$writer/fdinfo"
+berth vm resume db --no-wait
+wait_until db_says 'lost its NFS locks'
+kill "$writer"
+wait "$writer" || true
+refusals=$(count_refusals)
+wait_until has_refused_again
+expect 'phase of the guest' Paused "$(vm_field db .status.phase)"
 berth vm stop db --force
 qemu-img convert -O raw "$disk" records.raw
 expect 'boots that wrote, one after the other' 2 "$(tr -d '\0' < records.raw | cut -d ' ' -f 2 | uniq | wc -l)"
