@@ -19,18 +19,29 @@ guest_still_writes() {
     berth vm console db --new --until wrote --timeout 5m > /dev/null
     expect 'lost writes' '' "$(sed -n '/LOST/p' /var/log/berth/consoles/*/*)"
 }
+# The console cannot tell whether a silent guest is paused, spins, has lost an interrupt or waits for a disk.
+show_guest() {
+    ask_monitor() { virsh qemu-monitor-command "$(domain_of db)" --hmp "$1"; }
+    ask_monitor 'info status'
+    for _ in 1 2 3; do ask_monitor 'info registers' | grep HLT; done
+    ask_monitor 'info lapic'
+    for device in $(ask_monitor 'info virtio' | awk '/virtio-blk/ { print $1 }'); do
+        ask_monitor "info virtio-queue-status $device 0" | grep -E 'peripheral|inuse|_idx'
+    done
+}
+guest_has() { guest_prints db "has $1" || { show_guest; false; }; }
 
 step 'hot-plug'
 berth vm create db --image tiny --cpus 1 --max-cpus 2 --memory 256MiB --max-memory 512MiB --performance standard --user-data writer.sh
-guest_prints db 'has 2 disks and 1 NICs'
+guest_has '2 disks and 1 NICs'
 berth volume create data --size 160MiB
 berth volume create extra --size 16MiB
 berth vm disk attach db data
 berth vm disk attach db extra --bus scsi
 berth vm nic attach db
-guest_prints db 'has 4 disks and 2 NICs'
+guest_has '4 disks and 2 NICs'
 berth vm disk detach db extra
-guest_prints db 'has 3 disks and 2 NICs'
+guest_has '3 disks and 2 NICs'
 berth vm update db --cpus 2 --memory 384MiB
 check_runs_as_on_a_server db
 
