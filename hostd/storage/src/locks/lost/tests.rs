@@ -1,6 +1,7 @@
 //! A child process stands for QEMU. Only NFS 4 revokes locks, which the reference servers test.
 
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use super::*;
 use crate::locks::request;
 
 const BYTES: [i64; 5] = [100, WRITES, 103, FORBIDS_WRITES, 203];
+const NOBODY: u32 = 65534;
 
 struct Guest {
     process: Child,
@@ -21,6 +23,15 @@ struct Guest {
 
 impl Guest {
     fn start() -> Self {
+        Self::start_with(&mut Command::new("cat"))
+    }
+
+    fn start_without_root() -> Self {
+        let user = rustix::process::geteuid();
+        Self::start_with(Command::new("cat").uid(if user.is_root() { NOBODY } else { user.as_raw() }))
+    }
+
+    fn start_with(command: &mut Command) -> Self {
         // The directory for temporary files may lack direct I/O.
         let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         let disk = dir.path().join("disk");
@@ -29,7 +40,7 @@ impl Guest {
         for byte in BYTES {
             lock_byte(&file, byte).unwrap();
         }
-        let process = Command::new("cat").stdin(Stdio::piped()).stdout(file).spawn().unwrap();
+        let process = command.stdin(Stdio::piped()).stdout(file).spawn().unwrap();
         let locks = GuestLocks {
             vm: "vm".parse().unwrap(),
             process_id: process.id().try_into().unwrap(),
@@ -90,6 +101,16 @@ fn only_a_new_process_continues_after_another_writer() {
     guest.locks.process_identity = "second".into();
     assert!(!guest.locks.are_missing());
     guest.locks.renew(in_an_hour()).unwrap();
+}
+
+#[test]
+fn disk_that_went_back_to_root_is_not_locked_again() {
+    let guest = Guest::start_without_root();
+    // Only root could give the disk to root, so this path stands for it.
+    let file = LockedFile { descriptor: libc::STDOUT_FILENO, path: "/".into(), bytes: vec![WRITES] };
+    let error = guest.locks.renew_files(&[file], Note::default(), in_an_hour()).unwrap_err();
+    assert!(error.to_string().contains("belongs to root"), "{error}");
+    assert_eq!(guest.locked_bytes(), BYTES);
 }
 
 #[test]
