@@ -22,9 +22,9 @@ fn vms_on_an_old_qemu_are_renewed_or_have_a_reason() {
     rollout::renewal(1);
 }
 
-/// `./x sim years` runs three years.
+/// `./x sim years` runs three years. With this seed, the first deletion meets a backup of its VM.
 #[test]
 fn backups_of_replaced_vms_do_not_pile_up() {
-    let months = rollout::years::run(2, 1);
+    let months = rollout::years::run(2, 2);
     assert!(months[1]["backups"] < months[0]["backups"] * 12 / 10, "{months:?}");
 }

@@ -103,11 +103,23 @@ impl Story {
     fn replace_vm(&mut self, day: usize) {
         let count = self.vm_count;
         self.vm_count -= 1;
-        self.world.submit(Operation::DeleteVm(Target::named("", &format!("vm-{}", LASTING_VMS + day))));
+        self.delete_vm(&format!("vm-{}", LASTING_VMS + day));
         self.run_until("a VM is gone", |story| story.state().vms.len() < count);
         self.world.submit(create_vm(count + day));
         self.run_until("the new VM runs", |story| story.world.checker.running_vm_count() == count);
         self.vm_count = count;
+    }
+
+    /// A VM cannot be deleted during its backup. Then the operator waits and asks again, as BE-2033 says.
+    fn delete_vm(&mut self, name: &str) {
+        let vm = self.state().vms.values().find(|vm| vm.meta.name.as_str() == name).expect("the VM exists").uid();
+        let has_job = |story: &Self| story.state().running_jobs().any(|job| job.vm == Some(vm));
+        self.world.submit(Operation::DeleteVm(Target::named("", name)));
+        self.run_for(1);
+        if self.state().vms.get(&vm).is_some_and(|vm| !vm.meta.is_deleting()) {
+            self.run_until("the backup ends", |story| !has_job(story));
+            self.world.submit(Operation::DeleteVm(Target::named("", name)));
+        }
     }
 
     fn update_to(&mut self, version: &str) {
