@@ -320,11 +320,12 @@ impl Lab {
 
     /// Puts an image file into every host's image directory. Its name there is its digest, which is returned.
     ///
-    /// The files are hard links to one copy: to change one of them, remove it and write a new file.
+    /// Each host gets its own copy. With hard links, every lab that begins or ends would set the change time of the file,
+    /// and a host that is verifying it just then would refuse it.
     pub fn add_image(&self, file: &Path) -> Result<String> {
         let digest = running::sha256(file)?;
         for host in self.plan.members_of_kind(MemberKind::Host) {
-            running::link_or_copy(file, &self.plan.member_dir(host).join("images").join(&digest))?;
+            running::copy_whole(file, &self.plan.member_dir(host).join("images").join(&digest))?;
         }
         Ok(digest)
     }

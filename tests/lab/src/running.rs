@@ -291,13 +291,11 @@ pub fn sha256(file: &Path) -> Result<String> {
     Ok(text.split_whitespace().next().unwrap_or_default().to_owned())
 }
 
-pub(crate) fn link_or_copy(from: &Path, to: &Path) -> Result<()> {
-    machine::remove_file(to)?;
-    // Hard links do not work across file systems.
-    if fs::hard_link(from, to).is_err() {
-        fs::copy(from, to).with_io_context("copy", from)?;
-    }
-    Ok(())
+/// Copies a file so that a running daemon never sees a part of it.
+pub(crate) fn copy_whole(from: &Path, to: &Path) -> Result<()> {
+    let partial = to.with_extension("partial");
+    fs::copy(from, &partial).with_io_context("copy", from)?;
+    fs::rename(&partial, to).with_io_context("rename", &partial)
 }
 
 #[cfg(test)]
