@@ -235,6 +235,11 @@ impl Cluster {
         drain.remaining.get(entry_position(drain, vm.uid())?).filter(|entry| entry.is_stopped_by_drain)
     }
 
+    /// Whether a start waits for a cold move from this host. If that fails, the VM starts where it is.
+    pub fn has_held_start(&self, host: HostUid) -> bool {
+        self.has_claims() && self.vms_on(host).any(|vm| self.awaited_cold_move(vm).is_some())
+    }
+
     /// The stopped VMs of a host, each with the reason why this drain leaves it there; none: it moves too.
     pub fn stopped_vms_of<'a>(&'a self, drain: &'a Drain) -> impl Iterator<Item = (&'a Arc<Vm>, Option<String>)> {
         let stopped = self.vms_on(drain.host).filter(|vm| !self.needs_host(vm, drain.host) && !vm.meta.is_deleting());

@@ -162,6 +162,7 @@ impl Round<'_> {
                 DrainState::Expired if !self.view.updates.machines.values().any(has_gone_first) => {
                     return Ok(failure(format!("its drain did not end in time: {}", self.drain_text(drain))));
                 }
+                DrainState::Done if self.view.has_held_start(host.uid()) => return Err(self.drain_text(drain)),
                 DrainState::Done if self.view.is_ready_for_update(host.uid()) => {}
                 DrainState::Done | DrainState::Expired => return Ok(MachineStep::Postpone),
             }

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use berth_model::testing::{NOW, host_uid, name, vm_spec, vm_uid};
 use berth_model::update::{MachineStage, OrderProgress, RolloutState, System, UpdateMethod, UpdateSpec};
-use berth_model::{Bytes, Condition, ConditionStatus, Incarnation, Millis, Uid};
+use berth_model::vm::{DomainState, StopReason};
+use berth_model::{Bytes, Condition, ConditionStatus, Incarnation, Millis, Uid, VmUid};
+use berth_state::apply::stays_down;
+use berth_state::drains::DrainCommand;
 use berth_state::restore::start_next_incarnation;
 use berth_state::testing::World;
 use berth_state::testing::drain::report_orphan_command;
@@ -118,6 +121,45 @@ fn host_with_a_vm_is_not_updated_and_a_pause_frees_it() {
     rig.world.apply_ok(steer(RolloutAction::Pause));
     rig.rounds(2);
     assert_eq!(rig.first(), (MachineStage::Pending, false));
+}
+
+/// The drain of the first host is done, and a stopped VM has stayed there.
+fn rig_with_stopped_vm() -> (Rig, VmUid) {
+    let mut rig = Rig::new(3);
+    let vm = rig.world.add_running_vm(1, vm_spec(1, Bytes::mib(64)), 1);
+    rig.world.apply_ok(Body::StopVm { vm, force: true, expect: Precondition::default() });
+    rig.world.report_vm_state(1, vm, DomainState::Stopped(StopReason::Asked));
+    rig.start();
+    rig.rounds(1);
+    assert!(rig.world.cluster.is_ready_for_update(host_uid(1)));
+    (rig, vm)
+}
+
+fn move_without_target(vm: VmUid) -> Body {
+    DrainCommand::MoveStopped { host: host_uid(1), vm, job: Uid::from_bits(2), target: Err("no room".into()) }.into()
+}
+
+#[test]
+fn update_waits_for_a_start_that_came_first() {
+    let (mut rig, vm) = rig_with_stopped_vm();
+    rig.world.apply_ok(Body::StartVm { vm, expect: Precondition::default() });
+    let revision = rig.world.cluster.updates.machines[&0].meta.revision;
+    rig.world.apply_rejected(UpdateCommand::Advance { position: 0, revision, step: MachineStep::Update }.into());
+    rig.rounds(2);
+    assert_eq!(rig.first(), (MachineStage::Draining, true));
+    rig.world.apply_ok(move_without_target(vm));
+    assert!(!stays_down(rig.world.current_vm(vm)));
+}
+
+#[test]
+fn start_waits_for_an_update_that_came_first() {
+    let (mut rig, vm) = rig_with_stopped_vm();
+    rig.rounds(1);
+    rig.world.apply_ok(Body::StartVm { vm, expect: Precondition::default() });
+    rig.world.apply_rejected(move_without_target(vm));
+    assert!(rig.first().0 == MachineStage::Updating && stays_down(rig.world.current_vm(vm)));
+    rig.rounds(2);
+    assert!(rig.first().0 == MachineStage::Done && !stays_down(rig.world.current_vm(vm)));
 }
 
 #[test]

@@ -294,9 +294,11 @@ fn move_stopped(
     let (mut drain, position) = find_entry(cluster, host, uid)?;
     let vm = find_undeleted_vm(cluster, uid, ANY_REVISION)?;
     let was_stopped = drain.remaining[position].evacuation.is_none() && cluster.leaves_stopped(&drain, &vm);
+    // An update or a job may have begun since the leader chose this. The refusal of the move would start the VM in place.
+    let must_wait = cluster.has_claims() && cluster.claim_against(uid, Operation::Job).is_some();
     let entry = &mut drain.remaining[position];
     let is_ready = match entry.job.map(|job| cluster.storage.jobs.get(&job)) {
-        None => entry.is_stopped_by_drain && power::is_confirmed_down(&vm),
+        None => entry.is_stopped_by_drain && power::is_confirmed_down(&vm) && !must_wait,
         Some(last) => vm.assignment.is_none() && last.is_none_or(|last| !last.is_running()),
     };
     if !was_stopped && (entry.evacuation != Some(Evacuation::ColdMove) || !is_ready) {

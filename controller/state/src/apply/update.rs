@@ -271,7 +271,8 @@ fn advance(
     let host = machine.plan.host.and_then(|host| cluster.hosts.get(&host)).cloned();
     let is_its_turn = rollout.state == RolloutState::Running
         && cluster.updates.current_batch().iter().any(|due| due.position == machine.position);
-    let is_drained = machine.plan.host.is_none_or(|host| cluster.is_ready_for_update(host));
+    let is_drained =
+        machine.plan.host.is_none_or(|host| cluster.is_ready_for_update(host) && !cluster.has_held_start(host));
     match (step, machine.stage) {
         (MachineStep::Wait(message), _) => {
             cluster.put_rollout_machine(changes, RolloutMachine { message: message.clone(), ..machine });
