@@ -212,6 +212,7 @@ impl World {
             self.check_failover_after_entry((&batch, &answers), &changes);
             self.check_ages_after_entry(number, &batch, &changes);
             self.count_meetings(&batch);
+            self.end_overtaken_trial(&batch, &changes);
             self.aim_faults_at_changes(&changes);
             if !changes.is_empty() {
                 self.log.last_change_at = self.now;

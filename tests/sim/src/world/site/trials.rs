@@ -6,7 +6,8 @@ use berth_control::failover::protection::should_come_back;
 use berth_model::failover::{FailoverTimes, FenceProof};
 use berth_model::mobility::Evacuation;
 use berth_model::{HostUid, Millis, Uid, VmUid};
-use berth_state::Cluster;
+use berth_state::storage::StorageCommand;
+use berth_state::{Batch, Body, Change, Cluster, Command};
 
 use super::Stage;
 use crate::tally::EventGroup;
@@ -68,6 +69,22 @@ impl World {
             .worst_case_total(FenceProof::Lease, state.failover_settings().bmc_wait());
         self.site.stage = Stage::Loss(Loss { host, promised, deadline: self.now + worst_case.0 });
         self.lose_power(host);
+    }
+
+    /// A restored cluster may adopt a disk at any time, and its VM then changes hosts. No earlier forecast knows of that.
+    pub(in crate::world) fn end_overtaken_trial(&mut self, batch: &Batch, changes: &[Change]) {
+        let is_adoption = |command: &Command| match &command.body {
+            Body::Storage(command) => matches!(**command, StorageCommand::AdoptDisks { .. }),
+            _ => false,
+        };
+        if changes.is_empty() || !batch.commands.iter().any(is_adoption) {
+            return;
+        }
+        match &mut self.site.stage {
+            Stage::Trial(_, _, plan) => plan.vms.clear(),
+            Stage::Loss(loss) => loss.promised.clear(),
+            Stage::Night | Stage::Morning(_) | Stage::Rest | Stage::AfterTrial | Stage::Over => {}
+        }
     }
 
     pub(super) fn follow_loss(&mut self, state: &Cluster) {
