@@ -25,8 +25,8 @@ use crate::{backups, reconcile};
 
 /// Pause after a call that failed, and while a job waits for a host or for another job.
 const RETRY_DELAY: Millis = Millis(500);
-/// Pause before the removal of a file is tried again. Its job never fails, or the space would be lost.
-const DELETE_RETRY_DELAY: Millis = Millis::seconds(5);
+/// Pause before a removal or a stream is tried again. Their jobs never fail, or space or data would be lost.
+const NEW_TASK_DELAY: Millis = Millis::seconds(5);
 /// With more jobs, each adds [`PAUSE_PER_JOB`] between the calls for those that have not begun. That limits the calls per second.
 const UNPACED_JOBS: usize = 100;
 const PAUSE_PER_JOB: Millis = Millis(10);
@@ -69,7 +69,7 @@ enum Setback {
     #[error("{0}")]
     FirmwareNotSaved(String),
     #[error("{0}")]
-    RemovalFailed(String),
+    TaskFailed(String),
     #[error("{0}")]
     NotCommitted(String),
 }
@@ -78,7 +78,7 @@ enum Setback {
 #[derive(Default)]
 struct Runner {
     firmware: Firmware,
-    /// Replaces the ID of the task after a failed removal, because the host remembers the result.
+    /// Replaces the ID of the task after a failed removal or stream, because the host remembers the result.
     retry_id: Option<Uid>,
     /// The download, verification or stream that the host was still working on at the last call.
     download: Option<(HostUid, Task)>,
@@ -272,7 +272,14 @@ impl Runner {
             JobEvent::TaskAnswer(host, Ok(TaskStatus::Ended(result))) => match limit_result(job, result) {
                 JobResult::Failed { message } if matches!(job.action, JobAction::Delete { .. }) => {
                     self.retry_id = Some(step.fresh_uid());
-                    Setback::RemovalFailed(message)
+                    Setback::TaskFailed(message)
+                }
+                // A stream cannot fail, but its host remembers a cancellation that a restore of the cluster has undone.
+                JobResult::Failed { message } if job.is_stream() => {
+                    if !job.is_cancelled {
+                        self.retry_id = Some(next_task_id(self.retry_id.unwrap_or_else(|| job.task_id())));
+                    }
+                    Setback::TaskFailed(message)
                 }
                 result => return self.start_ending(job, host, result, step),
             },
@@ -295,7 +302,7 @@ impl Runner {
             tracing::warn!(job = %job.meta.uid, "the job to {} waits: {setback}", job.description);
         }
         self.last_setback = Some(setback);
-        let delay = if self.retry_id.is_some() { DELETE_RETRY_DELAY } else { RETRY_DELAY };
+        let delay = if self.retry_id.is_some() { NEW_TASK_DELAY } else { RETRY_DELAY };
         step.after(delay, Event::Job(job.meta.uid, JobEvent::Ready));
         false
     }
@@ -350,6 +357,11 @@ impl Runner {
         }
         finish(job, ending.host, ending.result, step);
     }
+}
+
+/// The same for every leader, so that a host never works on two tasks for one stream.
+fn next_task_id(failed: Uid) -> Uid {
+    Uid::from_bits(failed.to_bits().unwrap_or_default() + 1)
 }
 
 fn finish(job: &Job, host: HostUid, result: JobResult, step: &mut Step<'_, Event>) {

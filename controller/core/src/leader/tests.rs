@@ -65,7 +65,7 @@ async fn panic_message(leader: tokio::task::JoinHandle<()>) -> &'static str {
     *ended.unwrap_err().into_panic().downcast().unwrap()
 }
 
-async fn advance_time(seconds: u64) {
+pub(crate) async fn advance_time(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
 
@@ -382,7 +382,7 @@ impl Hosts for ScriptedHosts {
 }
 
 /// Runs only the jobs, so that hosts without heartbeats stay alive.
-fn run_leader_with_hosts(
+pub(crate) fn run_leader_with_hosts(
     member: &Member,
     answer: impl Fn(&Task) -> Result<TaskStatus, CallError> + Send + Sync + 'static,
 ) -> tokio::task::JoinHandle<()> {

@@ -1,13 +1,15 @@
 //! VMs that start from their backups, volumes that backups leave out, and copies of pools.
 
-use berth_model::storage::{CopySettings, Job, JobResult, PoolKind, PoolSpec, Work};
+use berth_model::storage::{CopySettings, Job, JobResult, PoolKind, PoolSpec, TaskStatus, Work};
 use berth_model::vm::RunStrategy;
 use berth_model::{VmUid, VolumeUid};
 use berth_state::testing::storage::new_object;
 
 use super::*;
 use crate::backups::RestoreSelection;
+use crate::leader::tests::{advance_time, run_leader_with_hosts};
 use crate::storage::job_task;
+use crate::testing::Member;
 
 fn instant(class: &str) -> RestoreOptions {
     RestoreOptions { name: "new".into(), storage_class: class.into(), is_instant: true, ..RestoreOptions::default() }
@@ -27,6 +29,20 @@ fn world_with_stream() -> (World, VmUid, Job) {
     world.apply_ok(finish_job(&only_job(&world), true));
     let stream = only_job(&world);
     (world, stream.vm.unwrap(), stream)
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_begins_again_after_a_cancellation_that_only_its_host_knows() {
+    let (mut world, vm, stream) = world_with_stream();
+    world.assign(vm, host_uid(1), world.free_threads(vm, host_uid(1)), 0);
+    let (member, cancelled) = (Member::of(world), stream.task_id());
+    run_leader_with_hosts(&member, move |task| {
+        let failure = JobResult::Failed { message: "it was cancelled".into() };
+        Ok(TaskStatus::Ended(if task.id == cancelled { failure } else { JobResult::Done }))
+    });
+    advance_time(60).await;
+    assert_eq!(member.proposed_command_names(), ["FinishJob"]);
+    assert_eq!(member.committed_state().running_jobs().count(), 0);
 }
 
 #[test]
