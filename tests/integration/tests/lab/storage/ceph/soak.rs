@@ -106,7 +106,9 @@ async fn wrong_key_and_removed_image_are_named() {
     berth(world, "backup create good --volume data").await;
     berth(world, "vm stop db --force").await;
     let volume = berth_json(world, "volume show data").await;
-    ceph.run(&format!("rbd rm vms/berth-{}", volume["metadata"]["uid"].as_str().unwrap())).unwrap();
+    let image = format!("vms/berth-{}", volume["metadata"]["uid"].as_str().unwrap());
+    // The backup has left a snapshot, from which the next one would be incremental.
+    ceph.run(&format!("rbd snap purge {image} && rbd rm {image}")).unwrap();
     expect_failure(world, "snapshot create lost --volume data", "does not exist").await;
     berth(world, "vm start db --no-wait").await;
     expect(world, "vm show db", "does not exist").await;
