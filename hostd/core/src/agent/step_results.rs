@@ -31,6 +31,10 @@ impl Agent {
         if let Step::Migration { migration, action, .. } = &step {
             self.record_action_result(*migration, action.kind(), outcome, now);
         }
+        // The VM was given to this host again during its removal, which has taken the taps that it got meanwhile.
+        if let (Step::Remove { .. }, Some(LedgerEntry::Present(_))) = (&step, self.ledger.entries().get(&vm)) {
+            self.tap_changes.add([vm]);
+        }
         let progress = self.progress.entry(vm).or_default();
         if let (Step::Shutdown(_), Some(shutdown)) = (&step, &mut progress.shutdown_request) {
             // The grace period counts from when the guest could first receive the request, not from when the step was
