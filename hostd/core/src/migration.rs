@@ -132,6 +132,10 @@ fn check_stored_stage(case: &Case<'_>) -> Option<Decision> {
             Stage::Sent if domain.state == DomainState::Running && case.has_ordinary_entry() => {
                 Some(Decision::Enter(Stage::Stayed { reason: String::new() }))
             }
+            // The same, if its owner has paused it afterwards.
+            Stage::Sent if !domain.awaits_migration() && case.has_ordinary_entry() && case.is_placed_anew() => {
+                Some(Decision::Enter(Stage::Stayed { reason: String::new() }))
+            }
             // It may have sent everything. It does not report that, but waits as if it had.
             Stage::Sending if domain.state == DomainState::Paused => Some(source::decide_sent(case)),
             _ => None,
@@ -150,6 +154,12 @@ impl<'a> Case<'a> {
 
     fn has_ordinary_entry(&self) -> bool {
         self.desired_vm().is_some() && self.order().is_none()
+    }
+
+    /// A restore raises the stamp too, but decides nothing.
+    fn is_placed_anew(&self) -> bool {
+        let earlier = self.journal.stamp;
+        self.desired_vm().is_some_and(|vm| vm.stamp.incarnation == earlier.incarnation && vm.stamp > earlier)
     }
 
     /// The order of this migration.

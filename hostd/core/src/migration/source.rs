@@ -195,10 +195,8 @@ fn is_paused_copy_unwanted(case: &Case<'_>) -> bool {
         Some(LedgerEntry::Absent(absent)) => absent.stamp >= stamp,
         Some(LedgerEntry::Present(_)) if case.order().is_some() => false,
         Some(LedgerEntry::Present(desired_vm)) => {
-            // A restore raises the stamp too, but decides nothing.
-            let is_placed_anew = desired_vm.stamp.incarnation == stamp.incarnation && desired_vm.stamp > stamp;
             let is_elsewhere = desired_vm.migration.as_ref().is_some_and(|order| order.role == MigrationRole::Target);
-            is_placed_anew || is_elsewhere || desired_vm.effective_run_strategy() == RunStrategy::Halted
+            case.is_placed_anew() || is_elsewhere || desired_vm.effective_run_strategy() == RunStrategy::Halted
         }
     }
 }

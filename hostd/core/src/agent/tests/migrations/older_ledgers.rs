@@ -62,17 +62,19 @@ fn ledger_from_before_the_transfer_waits_for_the_present_order() {
 
 #[test]
 fn older_copy_of_the_ledger_ends_no_continued_guest() {
-    let mut pair = Pair::new().sent();
-    let older = pair.source.stored_records.clone();
-    pair.enter(MigrationState::Switched);
-    pair.enter(MigrationState::Aborting);
-    pair.source.run_until_idle();
-    pair.enter(MigrationState::Aborted);
-    pair.source.run_until_idle();
-    pair.source.stored_records = older;
-    pair.source.kill_and_restart_daemon(0);
-    pair.source.run_until_idle();
-    assert_eq!((pair.guests()[0], pair.source.start_count), (Some(Running), 1));
+    for (pair, state) in [(Pair::new(), Running), (paused_pair(), Paused)] {
+        let mut pair = pair.sent();
+        let older = pair.source.stored_records.clone();
+        pair.enter(MigrationState::Switched);
+        pair.enter(MigrationState::Aborting);
+        pair.source.run_until_idle();
+        pair.enter(MigrationState::Aborted);
+        pair.source.run_until_idle();
+        pair.source.stored_records = older;
+        pair.source.kill_and_restart_daemon(0);
+        pair.source.run_until_idle();
+        assert_eq!((pair.guests()[0], pair.source.start_count), (Some(state), 1));
+    }
 }
 
 fn paused_pair() -> Pair {
