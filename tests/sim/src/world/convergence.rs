@@ -322,7 +322,8 @@ impl World {
                     (None, 0..5) | (Some(_), 0..8) => Operation::AdoptOrphan(target),
                     (None, _) => Operation::RemoveOrphan(target),
                     (Some(registered), _) => {
-                        Operation::DeleteVm(Target { name: registered.meta.name.to_string(), ..Target::default() })
+                        self.give_up_vm(&state, registered);
+                        continue;
                     }
                 };
                 self.submit(operation);

@@ -200,6 +200,9 @@ impl World {
                 }
             };
             self.checker.record_event(format_args!("entry {index}: {}", command_names(&batch)));
+            for rejection in answers.iter().filter_map(|answer| answer.result.as_ref().err()) {
+                self.checker.record_event(format_args!("entry {index} is refused: {rejection}"));
+            }
             self.checker.check_applied_entry(
                 index,
                 incarnation.unwrap_or_default(),
