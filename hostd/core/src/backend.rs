@@ -42,6 +42,8 @@ pub struct ObservedDomain {
     /// The outgoing migration that has begun to send the guest, until that is cancelled. The hypervisor keeps it, so it
     /// outlasts the ledger. Daemons up to release 0.3 have noted none.
     pub departure: Option<Uid>,
+    /// The last outgoing migrations after which this QEMU process has kept the guest. The hypervisor keeps them too.
+    pub cancelled_migrations: Vec<Uid>,
     /// What the definition lacks because this host's libvirt or QEMU does not support it, and how the running domain
     /// differs from its definition; one sentence each.
     pub degraded: Vec<String>,

@@ -269,6 +269,7 @@ mod tests {
             is_verified: true,
             is_held_by_migration: false,
             departure: None,
+            cancelled_migrations: Vec::new(),
             degraded: vec![],
             machine: None,
             has_old_qemu: false,

@@ -132,8 +132,12 @@ fn check_stored_stage(case: &Case<'_>) -> Option<Decision> {
             Stage::Sent if domain.state == DomainState::Running && case.has_ordinary_entry() => {
                 Some(Decision::Enter(Stage::Stayed { reason: String::new() }))
             }
-            // The same, if its owner has paused it afterwards.
-            Stage::Sent if !domain.awaits_migration() && case.has_ordinary_entry() && case.is_placed_anew() => {
+            // The same, if its owner has paused it. That the domain notes no departure would prove nothing: release 0.3 notes none.
+            Stage::Sent
+                if domain.cancelled_migrations.contains(migration)
+                    && case.has_ordinary_entry()
+                    && case.is_placed_anew() =>
+            {
                 Some(Decision::Enter(Stage::Stayed { reason: String::new() }))
             }
             // It may have sent everything. It does not report that, but waits as if it had.

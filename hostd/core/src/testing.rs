@@ -200,6 +200,7 @@ pub(crate) fn observed_domain(number: u8, epoch: u64, state: DomainState) -> Obs
         is_verified: true,
         is_held_by_migration: false,
         departure: None,
+        cancelled_migrations: Vec::new(),
         degraded: vec![],
         machine: None,
         has_old_qemu: false,

@@ -53,6 +53,7 @@ pub struct OwnDomain {
     pub cds: Vec<Option<Sha256Digest>>,
     pub live_settings: berth_host::device::LiveSettings,
     pub departure: Option<Uid>,
+    pub cancelled_migrations: Vec<Uid>,
 }
 
 /// Whose domain a definition describes.
@@ -104,6 +105,7 @@ pub fn read_domain(cluster: ClusterId, xml: &str) -> DomainOwnership {
         cds: cd_drives(domain).map(|(_, drive)| read_cd(drive)).collect(),
         live_settings: crate::live_settings::read(domain),
         departure: departure::read(domain),
+        cancelled_migrations: departure::read_cancelled(domain),
     }))
 }
 
@@ -282,6 +284,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 cds,
                 live_settings,
                 departure,
+                cancelled_migrations,
             } = *own;
             let is_held_by_migration = is_held_by_migration(domain, state, reason)?;
             let state = domain_state(state, reason);
@@ -302,6 +305,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 is_verified: is_read_back,
                 is_held_by_migration,
                 departure,
+                cancelled_migrations,
                 degraded,
                 machine: Some(machine),
                 has_old_qemu: is_program_replaced(&Path::new(RUN_DIR).join(format!("{name}.pid"))),

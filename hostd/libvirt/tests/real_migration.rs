@@ -208,7 +208,7 @@ fn assert_arrived(vm: &TestVm, expected: DomainState) -> ObservedDomain {
     let domain = observed(vm).unwrap();
     assert_eq!((&domain.metadata, domain.state), (&vm.spec.metadata, expected));
     assert_eq!((domain.is_verified, domain.is_held_by_migration, &domain.degraded), (true, false, &vec![]));
-    assert_eq!(domain.departure, None);
+    assert_eq!((domain.departure, &domain.cancelled_migrations), (None, &vec![]));
     domain
 }
 
@@ -263,7 +263,8 @@ fn changed_vm_migrates_after_cancelled_attempts() {
     let performing = thread::spawn(move || outgoing.perform(&cookie));
     let stream = stalled.accept().unwrap();
     assert!(source.backend.migration_figures(uid).unwrap().is_some());
-    source.backend.cancel_migration(uid, false).unwrap();
+    let earlier = "move0".parse().unwrap();
+    source.backend.cancel_migration(uid, earlier, false).unwrap();
     assert!(performing.join().unwrap().is_err());
     target.backend.discard_migration(uid).unwrap();
     drop((stream, incoming, target.accept_console()));
@@ -272,10 +273,11 @@ fn changed_vm_migrates_after_cancelled_attempts() {
 
     drop(copy(&source, &target, &options));
     target.backend.discard_migration(uid).unwrap();
-    source.backend.cancel_migration(uid, false).unwrap();
+    source.backend.cancel_migration(uid, migration(), false).unwrap();
     assert_eq!((state(&source), state(&target)), (Some(DomainState::Paused), None));
-    assert_eq!(observed(&source).unwrap().departure, None);
-    source.backend.cancel_migration(uid, true).unwrap();
+    let stayed = observed(&source).unwrap();
+    assert_eq!((stayed.departure, stayed.cancelled_migrations), (None, vec![migration(), earlier]));
+    source.backend.cancel_migration(uid, migration(), true).unwrap();
     assert_echoes(&console);
     write_to_volumes(&source, 1 << 18);
 
@@ -295,6 +297,7 @@ fn changed_vm_migrates_after_cancelled_attempts() {
     }
     let sent = observed(&source).unwrap();
     assert_eq!((sent.is_held_by_migration, sent.departure), (true, Some(migration())));
+    assert_eq!(sent.cancelled_migrations, [migration(), earlier]);
     for _ in 0..2 {
         source.backend.confirm_migration(uid).unwrap();
         target.backend.discard_migration(uid).unwrap();

@@ -11,7 +11,7 @@ use berth_host::expected_nics::NicChanges;
 use berth_host::step::{DomainSpec, Step};
 use berth_model::host::{Inventory, NodeId, PciAddress, ThreadId};
 use berth_model::vm::{DeviceKey, DomainState, StopReason};
-use berth_model::{Bytes, PageSize, Timestamp, VmUid, VolumeUid};
+use berth_model::{Bytes, PageSize, Timestamp, Uid, VmUid, VolumeUid};
 
 /// A domain that is defined on the machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,6 +26,7 @@ pub struct Domain {
     /// Whether the start was verified, or a [`Step::ReadBack`] has replaced the verification.
     pub is_verified: bool,
     pub has_old_qemu: bool,
+    pub cancelled_migrations: Vec<Uid>,
 }
 
 /// Why a domain cannot be started on the machine.
@@ -203,6 +204,7 @@ impl SimMachine {
             is_verified: domain.is_verified,
             is_held_by_migration: self.is_held_by_migration(domain.spec.metadata.vm),
             departure: self.departure(domain.spec.metadata.vm),
+            cancelled_migrations: domain.cancelled_migrations.clone(),
             degraded: Vec::new(),
             machine: self.machine_of(&domain.spec),
             has_old_qemu: domain.has_old_qemu,
@@ -262,8 +264,15 @@ impl SimMachine {
                 }
                 let state = DomainState::Running;
                 let (spec, leaving) = (DomainSpec::clone(spec), BTreeSet::new());
-                let domain =
-                    Domain { spec, detaching: leaving, state, since: now, is_verified: true, has_old_qemu: false };
+                let domain = Domain {
+                    spec,
+                    detaching: leaving,
+                    state,
+                    since: now,
+                    is_verified: true,
+                    has_old_qemu: false,
+                    cancelled_migrations: Vec::new(),
+                };
                 // A transfer ends with its QEMU process.
                 self.transfers.remove(&domain.spec.metadata.vm);
                 self.domains.insert(domain.spec.metadata.vm, domain);

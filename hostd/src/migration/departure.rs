@@ -85,9 +85,9 @@ impl Migrations {
         Ok(())
     }
 
-    pub(super) fn stay(&self, vm: VmUid, resume: bool) -> Result<(), BackendError> {
+    pub(super) fn stay(&self, vm: VmUid, migration: Uid, resume: bool) -> Result<(), BackendError> {
         self.end_departure(vm);
-        self.backend.libvirt().cancel_migration(vm, resume && !self.backend.storage().lacks_locks(vm))
+        self.backend.libvirt().cancel_migration(vm, migration, resume && !self.backend.storage().lacks_locks(vm))
     }
 
     pub(super) fn release(&self, vm: VmUid) -> Result<(), BackendError> {

@@ -74,7 +74,7 @@ impl Migrations {
             MigrationAction::Send { order, locations } => self.start_sending(vm, order, locations),
             MigrationAction::Pause => self.backend.libvirt().pause(vm),
             MigrationAction::Stay { resume } => {
-                self.stay(vm, *resume)?;
+                self.stay(vm, migration, *resume)?;
                 if *resume {
                     self.set_guest_clock(vm);
                 }

@@ -146,6 +146,7 @@ impl Backend for FakeBackend {
                     is_verified: true,
                     is_held_by_migration: false,
                     departure: None,
+                    cancelled_migrations: Vec::new(),
                     degraded: vec![],
                     machine: None,
                     has_old_qemu: false,

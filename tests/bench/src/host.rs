@@ -265,6 +265,7 @@ fn running(entry: &DesiredEntry) -> Option<ObservedDomain> {
         is_verified: true,
         is_held_by_migration: false,
         departure: None,
+        cancelled_migrations: Vec::new(),
         degraded: Vec::new(),
         machine: None,
         has_old_qemu: false,

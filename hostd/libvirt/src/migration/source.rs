@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use berth_host::backend::{BackendError, NOT_RUNNING};
 use berth_model::mobility::{MigrationFigures, MigrationSettings};
-use berth_model::{Bytes, Millis, VmUid};
+use berth_model::{Bytes, Millis, Uid, VmUid};
 use virt::domain::Domain;
 use virt::error::ErrorNumber;
 use virt_sys as sys;
@@ -120,7 +120,7 @@ impl LibvirtBackend {
     /// waits for stalled disks and parallel streams, and drop an [`Outgoing`] that is not performed.
     ///
     /// Libvirt continues a guest that ran at the beginning, unless Perform has succeeded. `resume` continues it in any case.
-    pub fn cancel_migration(&self, vm: VmUid, resume: bool) -> Result<(), BackendError> {
+    pub fn cancel_migration(&self, vm: VmUid, migration: Uid, resume: bool) -> Result<(), BackendError> {
         let abort = |domain: &Domain| {
             if outgoing_job(domain)?.is_none() {
                 return Ok(false);
@@ -145,6 +145,7 @@ impl LibvirtBackend {
         if resume {
             self.resume(vm)?;
         }
+        self.note_cancellation(vm, migration)?;
         self.forget_departure(vm)?;
         SocketDirectory::of(self, vm)?.remove()
     }

@@ -74,6 +74,7 @@ impl SimMachine {
             since: None,
             is_verified: false,
             has_old_qemu: false,
+            cancelled_migrations: Vec::new(),
         };
         self.domains.insert(vm, domain);
         self.transfers.insert(vm, Transfer::Receiving);
@@ -144,6 +145,9 @@ impl SimMachine {
             MigrationAction::Pause => self.change_state(vm, DomainState::Running, DomainState::Paused, now),
             MigrationAction::Stay { resume } => {
                 self.transfers.remove(&vm);
+                if let Some(domain) = self.domains.get_mut(&vm) {
+                    domain.cancelled_migrations.push(migration);
+                }
                 if *resume {
                     self.change_state(vm, DomainState::Paused, DomainState::Running, now);
                 }

@@ -77,6 +77,19 @@ fn older_copy_of_the_ledger_ends_no_continued_guest() {
     }
 }
 
+#[test]
+fn paused_copy_that_release_0_3_has_sent_ends_at_a_new_placement() {
+    let mut pair = paused_pair().sent();
+    let domain = pair.source.domains.get_mut(&vm(1)).unwrap();
+    (domain.is_held_by_migration, domain.departure) = (false, None);
+    domain.cancelled_migrations = vec!["earlier".parse().unwrap()];
+    pair.desired.stamp = stamp(RETURN_EPOCH);
+    pair.source.kill_and_restart_daemon(0);
+    pair.enter(MigrationState::Queued);
+    pair.source.run_until_idle();
+    assert_eq!(pair.source.migration.actions, ["send", "ask", "release"]);
+}
+
 fn paused_pair() -> Pair {
     let mut pair = Pair::new();
     pair.desired.power.paused = true;

@@ -43,6 +43,7 @@ impl World {
                         is_verified: ending == WorkResult::Success,
                         is_held_by_migration: false,
                         departure: None,
+                        cancelled_migrations: Vec::new(),
                         degraded: vec![],
                         machine: None,
                         has_old_qemu: false,

@@ -112,6 +112,7 @@ impl World {
                 self.migration.is_sending = false;
                 if let Some(domain) = domain {
                     (domain.is_held_by_migration, domain.departure) = (false, None);
+                    domain.cancelled_migrations.push(migration);
                 }
                 if *resume {
                     self.change_state(vm, DomainState::Paused, DomainState::Running);
