@@ -301,7 +301,9 @@ impl Agent {
     /// That happens if both the controllers' state and the ledger were replaced by older copies.
     fn is_paused_by_unknown_migration(&self, desired_vm: &DesiredVm) -> bool {
         let vm = desired_vm.placed.vm;
-        let is_held = matches!(self.sighting(vm), Sighting::Active(domain) if domain.awaits_migration());
+        let Sighting::Active(domain) = self.sighting(vm) else { return false };
+        // The domain of a newer placement has its own reason, and no stop ends it.
+        let is_held = domain.awaits_migration() && domain.metadata.stamp <= desired_vm.stamp;
         let is_known = self.ledger.migrations_of(vm).any(|journal| journal.stage.controls_domain());
         is_held && !is_known && desired_vm.migration.is_none() && !self.storage_jobs.contains_key(&vm)
     }

@@ -246,7 +246,8 @@ impl Agent {
             scan_is_fresh: fresh,
             journal: &self.ledger.journal(vm),
             progress,
-            blocker: blocker.or_else(|| self.undecided_migration_note(entry)),
+            // What else waits for such a guest would advise a resume, which does not continue it.
+            blocker: self.undecided_migration_note(entry).or(blocker),
             previous_report: before,
             addresses: self.guest_addresses.get(&vm).map_or(&[], Vec::as_slice),
             now: now.wall,

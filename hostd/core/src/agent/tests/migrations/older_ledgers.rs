@@ -140,6 +140,16 @@ fn guest_of_a_forgotten_migration_is_not_resumed() {
 }
 
 #[test]
+fn waiting_detach_hides_no_forgotten_migration() {
+    for mut pair in forgotten_migrations() {
+        assert!(!std::mem::take(&mut pair.desired.placed.nics).is_empty());
+        pair.enter(MigrationState::Queued);
+        pair.source.run_until_idle();
+        assert_eq!(observed(&pair.source).trouble.as_ref().unwrap().0, "MigrationUndecided");
+    }
+}
+
+#[test]
 fn paused_guest_is_resumed_after_an_aborted_migration() {
     let mut pair = paused_pair().sent();
     pair.enter(MigrationState::Aborting);
