@@ -26,6 +26,8 @@ pub struct Domain {
     /// Whether the start was verified, or a [`Step::ReadBack`] has replaced the verification.
     pub is_verified: bool,
     pub has_old_qemu: bool,
+    /// Like the notes in a real domain, these outlast the host daemon.
+    pub departure: Option<Uid>,
     pub cancelled_migrations: Vec<Uid>,
 }
 
@@ -203,7 +205,7 @@ impl SimMachine {
             },
             is_verified: domain.is_verified,
             is_held_by_migration: self.is_held_by_migration(domain.spec.metadata.vm),
-            departure: self.departure(domain.spec.metadata.vm),
+            departure: domain.departure.filter(|_| domain.state.is_active()),
             cancelled_migrations: domain.cancelled_migrations.clone(),
             degraded: Vec::new(),
             machine: self.machine_of(&domain.spec),
@@ -271,6 +273,7 @@ impl SimMachine {
                     since: now,
                     is_verified: true,
                     has_old_qemu: false,
+                    departure: None,
                     cancelled_migrations: Vec::new(),
                 };
                 // A transfer ends with its QEMU process.
@@ -341,7 +344,12 @@ impl SimMachine {
                     *guest = guest.clone().with_drives(drives);
                 }
             }
-            Step::Pause(vm) => self.change_state(*vm, DomainState::Running, DomainState::Paused, now),
+            Step::Pause(vm) => {
+                if let Some(domain) = self.domains.get_mut(vm) {
+                    domain.departure = None;
+                }
+                self.change_state(*vm, DomainState::Running, DomainState::Paused, now);
+            }
             Step::Resume { vm, .. } => self.change_state(*vm, DomainState::Paused, DomainState::Running, now),
             Step::Migration { vm, migration, action } => self.execute_migration(*vm, *migration, action, now)?,
             Step::Remove { vm, with_disk } => {

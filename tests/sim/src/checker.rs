@@ -36,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use berth_model::mobility::{Migration, MigrationState};
-use berth_model::storage::JobAction;
+use berth_model::storage::{JobAction, JobResult};
 use berth_model::vm::RunStrategy;
 use berth_model::{HostUid, Incarnation, RequestId, Revision, Stamp, VmUid};
 use berth_state::failover::FailoverCommand;
@@ -107,6 +107,8 @@ pub(crate) struct Checker {
     confirmed_dead: BTreeSet<HostUid>,
     /// VMs that follow their disks, or their guest after a restore, to another host in the current entry.
     moved_vms: BTreeSet<VmUid>,
+    /// VMs that give up their placement in the current entry, because their disks could not follow them.
+    stranded_vms: BTreeSet<VmUid>,
     /// VMs whose migration switches in the current entry, or undoes that.
     switched_vms: BTreeSet<VmUid>,
     first_answers: BTreeMap<RequestKey, (u64, CommandAnswer)>,
@@ -307,6 +309,8 @@ impl Checker {
             }
         }
         self.moved_vms = changes.iter().filter_map(moved_vm).chain(adopted_and_evicted_vms(batch, changes)).collect();
+        self.stranded_vms =
+            changes.iter().filter_map(vm_of_failed_move).filter(|vm| is_evicted(*vm, changes)).collect();
         self.switched_vms.clear();
         for change in changes {
             if let ObjectVersions::Migration { before: Some(before), after: Some(after) } = &change.object
@@ -443,6 +447,10 @@ impl Checker {
         if self.switched_vms.contains(&vm) && !self.confirmed_dead.contains(&old.host) {
             return;
         }
+        // An eviction keeps its bookings, and its boot disk must stay.
+        if self.stranded_vms.contains(&vm) && !self.confirmed_dead.contains(&old.host) {
+            return;
+        }
         let was_released = after.is_some() && before.is_some_and(berth_model::vm::Vm::is_given_up);
         if self.confirmed_dead.contains(&old.host) || self.moved_vms.contains(&vm) || was_released {
             self.vm_commands.entry(vm).or_default().deleted_on.insert(old.host);
@@ -510,10 +518,18 @@ fn adopted_and_evicted_vms<'a>(batch: &'a Batch, changes: &'a [Change]) -> impl 
         Body::AdoptOrphan { vm, .. } => Some(vm),
         _ => None,
     });
-    adopted.filter(|vm| {
-        changes.iter().any(|change| match &change.object {
-            ObjectVersions::Host { after: Some(host), .. } => host.evictions.iter().any(|eviction| eviction.vm == *vm),
-            _ => false,
-        })
+    adopted.filter(|vm| is_evicted(*vm, changes))
+}
+
+fn vm_of_failed_move(change: &Change) -> Option<VmUid> {
+    let ObjectVersions::Job { after: Some(job), .. } = &change.object else { return None };
+    let has_failed = matches!(job.end, Some((_, JobResult::Failed { .. })));
+    job.vm.filter(|_| has_failed && matches!(job.action, JobAction::Move { .. }))
+}
+
+fn is_evicted(vm: VmUid, changes: &[Change]) -> bool {
+    changes.iter().any(|change| match &change.object {
+        ObjectVersions::Host { after: Some(host), .. } => host.evictions.iter().any(|eviction| eviction.vm == vm),
+        _ => false,
     })
 }

@@ -38,13 +38,6 @@ impl SimMachine {
         self.is_arriving(vm) || matches!(self.transfers.get(&vm), Some(Transfer::Sent(_))) && self.is_active(vm)
     }
 
-    pub(super) fn departure(&self, vm: VmUid) -> Option<Uid> {
-        match self.transfers.get(&vm)? {
-            Transfer::Sending(migration) | Transfer::Sent(migration) => self.is_active(vm).then_some(*migration),
-            Transfer::Expected(..) | Transfer::Receiving | Transfer::Received => None,
-        }
-    }
-
     /// The exact hardware of a domain; none on a machine that cannot migrate.
     pub(super) fn machine_of(&self, spec: &DomainSpec) -> Option<Machine> {
         let newest = self.inventory.machines.machine_types.first()?;
@@ -74,6 +67,7 @@ impl SimMachine {
             since: None,
             is_verified: false,
             has_old_qemu: false,
+            departure: None,
             cancelled_migrations: Vec::new(),
         };
         self.domains.insert(vm, domain);
@@ -137,15 +131,15 @@ impl SimMachine {
                 self.transfers.remove(&vm);
             }
             MigrationAction::Send { .. } => {
-                if !self.is_active(vm) {
-                    return Err(failure(vm, "it does not run".into()));
-                }
+                let domain = self.domains.get_mut(&vm).filter(|domain| domain.state.is_active());
+                domain.ok_or_else(|| failure(vm, "it does not run".into()))?.departure = Some(migration);
                 self.transfers.insert(vm, Transfer::Sending(migration));
             }
             MigrationAction::Pause => self.change_state(vm, DomainState::Running, DomainState::Paused, now),
             MigrationAction::Stay { resume } => {
                 self.transfers.remove(&vm);
                 if let Some(domain) = self.domains.get_mut(&vm) {
+                    domain.departure = None;
                     domain.cancelled_migrations.push(migration);
                 }
                 if *resume {
