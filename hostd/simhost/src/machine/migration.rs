@@ -14,7 +14,7 @@ use super::{Domain, SimMachine};
 #[derive(Clone, Debug)]
 pub(super) enum Transfer {
     Sending(Uid),
-    Sent(Uid),
+    Sent,
     Expected(Uid, Box<DomainSpec>),
     Receiving,
     Received,
@@ -35,7 +35,7 @@ impl SimMachine {
     }
 
     pub(super) fn is_held_by_migration(&self, vm: VmUid) -> bool {
-        self.is_arriving(vm) || matches!(self.transfers.get(&vm), Some(Transfer::Sent(_))) && self.is_active(vm)
+        self.is_arriving(vm) || matches!(self.transfers.get(&vm), Some(Transfer::Sent)) && self.is_active(vm)
     }
 
     /// The exact hardware of a domain; none on a machine that cannot migrate.
@@ -77,9 +77,11 @@ impl SimMachine {
 
     /// Everything is sent, and the guest is paused. Returns false if its QEMU or the transfer has ended before.
     pub fn finish_sending(&mut self, vm: VmUid) -> bool {
-        let Some(migration) = self.sending(vm).filter(|_| self.is_active(vm)) else { return false };
+        if self.sending(vm).is_none() || !self.is_active(vm) {
+            return false;
+        }
         self.change_state(vm, DomainState::Running, DomainState::Paused, None);
-        self.transfers.insert(vm, Transfer::Sent(migration));
+        self.transfers.insert(vm, Transfer::Sent);
         true
     }
 
@@ -98,7 +100,7 @@ impl SimMachine {
         for vm in arriving {
             self.domains.remove(&vm);
         }
-        self.transfers.retain(|_, transfer| matches!(transfer, Transfer::Sent(_)));
+        self.transfers.retain(|_, transfer| matches!(transfer, Transfer::Sent));
     }
 
     pub(super) fn execute_migration(
