@@ -59,8 +59,9 @@ fn hosts_of_changed_evictions(
 #[cfg(test)]
 mod tests {
     use berth_model::host::Orphan;
-    use berth_model::session::{DesiredEntry, Report};
+    use berth_model::session::{DesiredEntry, Report, VmReport};
     use berth_model::testing::{full_report, host_uid, vm_spec};
+    use berth_model::vm::Observed;
     use berth_model::{Bytes, Incarnation};
     use berth_state::restore::start_next_incarnation;
     use berth_state::testing::migration::migrating_inventory;
@@ -89,6 +90,20 @@ mod tests {
                 }
             }
             assert_eq!(is_held, must_be_held, "after the report of host {host}");
+        }
+    }
+
+    #[test]
+    fn guest_of_an_undecided_migration_releases_no_hold() {
+        let mut world = World::with_migrating_hosts();
+        let vm = world.add_running_vm(1, vm_spec(1, Bytes::mib(64)), 1);
+        let running = world.current_vm(vm).observed.clone().unwrap();
+        world.cluster = start_next_incarnation(&world.cluster, world.now, 0, Incarnation(0));
+        for trouble in [Some((Observed::UNDECIDED_REASON.into(), String::new())), None] {
+            let must_be_held = trouble.is_some();
+            let vms = vec![(vm, VmReport::Seen(Observed { trouble, ..running.clone() }))];
+            world.apply_ok(report_host_command(1, Report { vms, ..full_report(migrating_inventory()) }));
+            assert_eq!(world.cluster.vm_storage(world.current_vm(vm)).job.is_some(), must_be_held);
         }
     }
 }

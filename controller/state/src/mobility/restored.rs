@@ -3,7 +3,7 @@
 //! The restored state assigns such a VM to a host that it has left, which would start it a second time.
 
 use berth_model::host::{Eviction, Host, Liveness};
-use berth_model::vm::{DomainState, StopReason, Vm};
+use berth_model::vm::{DomainState, Observed, StopReason, Vm};
 use berth_model::{HostUid, VmUid};
 
 use crate::cluster::Cluster;
@@ -53,8 +53,11 @@ impl Cluster {
     /// Whether its host has reported since the restore that the guest runs there. A run that has ended proves nothing: a
     /// host that has not finished removing a VM that left it still remembers one.
     pub fn is_reported_running(&self, vm: &Vm) -> bool {
-        self.is_known_to_its_host(vm)
-            && vm.observed.as_ref().is_some_and(|observed| observed.state == DomainState::Running)
+        // While libvirt does not answer, a host of release 0.3 repeats that a guest runs which it has sent away since.
+        let runs = |observed: &Observed| {
+            observed.state == DomainState::Running && !observed.has_trouble(Observed::UNDECIDED_REASON)
+        };
+        self.is_known_to_its_host(vm) && vm.observed.as_ref().is_some_and(runs)
     }
 
     /// Whether its host has reported a run of the VM since the restore. A host forgets the runs of a VM that has left it.

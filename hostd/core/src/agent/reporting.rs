@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use berth_model::host::Orphan;
 use berth_model::session::{DesiredVm, PlacedVm, VmReport};
-use berth_model::vm::DomainState;
+use berth_model::vm::{DomainState, Observed};
 use berth_model::{Millis, VmUid};
 
 use super::{Agent, Output};
@@ -240,6 +240,16 @@ impl Agent {
         let leaving_domain = domain
             .filter(|domain| domain.state == DomainState::Paused && self.is_pause_part_of_migration(entry))
             .map(|domain| ObservedDomain { state: DomainState::Running, ..domain.clone() });
+        let undecided = self.undecided_migration_note(entry);
+        // Without a scan, the last report is repeated. That a sent guest runs would let a restored cluster start it again.
+        let corrected = match before {
+            Some(VmReport::Seen(observed))
+                if undecided.is_some() && !fresh && observed.state == DomainState::Running =>
+            {
+                Some(VmReport::Seen(Observed { state: DomainState::Paused, since: now.wall, ..observed.clone() }))
+            }
+            _ => None,
+        };
         report::build_vm_report(VmEvidence {
             entry,
             observed_domain: leaving_domain.as_ref().or(domain),
@@ -247,8 +257,8 @@ impl Agent {
             journal: &self.ledger.journal(vm),
             progress,
             // What else waits for such a guest would advise a resume, which does not continue it.
-            blocker: self.undecided_migration_note(entry).or(blocker),
-            previous_report: before,
+            blocker: undecided.or(blocker),
+            previous_report: corrected.as_ref().or(before),
             addresses: self.guest_addresses.get(&vm).map_or(&[], Vec::as_slice),
             now: now.wall,
         })

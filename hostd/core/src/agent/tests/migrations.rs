@@ -234,6 +234,27 @@ fn sent_guest_is_reported_running_and_never_resumed() {
 }
 
 #[test]
+fn sent_guest_is_not_reported_running_after_a_restore_without_libvirt() {
+    let finish_without_libvirt = |source: &mut World| {
+        while let Some(work) = source.pending.first() {
+            let is_write = matches!(work, PendingWork::Persist(..));
+            source.finish_work(0, if is_write { WorkResult::Success } else { WorkResult::Unreachable });
+        }
+        source.commit_report();
+    };
+    let mut pair = Pair::new().copying();
+    pair.complete_transfer();
+    finish_without_libvirt(&mut pair.source);
+    pair.enter(MigrationState::Done);
+    finish_without_libvirt(&mut pair.source);
+    restore(&mut pair);
+    finish_without_libvirt(&mut pair.source);
+    pair.source.commit_report();
+    let reported = observed(&pair.source);
+    assert_eq!((reported.state, reported.trouble.as_ref().unwrap().0.as_str()), (Paused, "MigrationUndecided"));
+}
+
+#[test]
 fn end_of_the_sent_domain_starts_nothing() {
     let mut pair = Pair::new().sent();
     pair.source.reboot(0);
