@@ -2,12 +2,15 @@
 //!
 //! Calls block; the daemon makes them on a bounded thread pool. A backend makes no decisions.
 
+use std::collections::BTreeMap;
+
 use berth_model::host::ThreadSet;
 use berth_model::image::Sha256Digest;
+use berth_model::network::MacAddress;
 use berth_model::vm::{Accelerator, DomainState, Machine};
 use berth_model::{Bytes, Timestamp, Uid, VmUid};
 
-use crate::device::ObservedDevice;
+use crate::device::{Device, ObservedDevice};
 use crate::expected_nics::NicChanges;
 use crate::shared_cpus::CpuAffinity;
 use crate::step::{DomainMetadata, Step};
@@ -32,6 +35,8 @@ pub struct ObservedDomain {
     pub pinned_threads: ThreadSet,
     /// Devices that can be detached, in ascending order; meaningless if the domain does not run.
     pub devices: Vec<ObservedDevice>,
+    /// For each NIC, the position that the name of its tap has; meaningless if the domain does not run.
+    pub tap_indexes: BTreeMap<MacAddress, u32>,
     /// The image in each CD drive; meaningless if the domain does not run.
     pub cds: Vec<Option<Sha256Digest>>,
     pub live_settings: crate::device::LiveSettings,
@@ -59,6 +64,13 @@ impl ObservedDomain {
     /// it was sent is not held by the migration.
     pub(crate) fn awaits_migration(&self) -> bool {
         self.is_held_by_migration || self.state == DomainState::Paused && self.departure.is_some()
+    }
+
+    /// Whether the domain has this NIC on the tap of another position, which the host no longer connects. A restored cluster
+    /// may number the NICs of a running guest anew.
+    pub(crate) fn has_on_other_tap(&self, device: &Device) -> bool {
+        let Device::Nic(_, nic, _) = device else { return false };
+        self.tap_indexes.get(&nic.address.mac).is_some_and(|index| *index != nic.index)
     }
 
     pub(crate) fn awaits_other_migration_than(&self, migration: Uid) -> bool {

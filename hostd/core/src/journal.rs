@@ -268,6 +268,7 @@ mod tests {
             devices: vec![],
             is_verified: true,
             is_held_by_migration: false,
+            tap_indexes: [].into(),
             departure: None,
             cancelled_migrations: Vec::new(),
             degraded: vec![],

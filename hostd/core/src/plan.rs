@@ -593,6 +593,10 @@ impl VmContext<'_> {
             return;
         }
         let mut desired = devices_of(&desired_vm.placed);
+        if self.desired.start_lease.desired_set_confirmed {
+            // It is attached again once the guest has released it.
+            desired.retain(|device| !observed.has_on_other_tap(device));
+        }
         if observed.state == DomainState::Paused
             && let Some(device) = hotplug::device_to_detach(&desired, &observed.devices)
         {

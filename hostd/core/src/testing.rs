@@ -199,6 +199,7 @@ pub(crate) fn observed_domain(number: u8, epoch: u64, state: DomainState) -> Obs
         devices: vec![ObservedDevice::Nic(desired_nic(number).address.mac)],
         is_verified: true,
         is_held_by_migration: false,
+        tap_indexes: [].into(),
         departure: None,
         cancelled_migrations: Vec::new(),
         degraded: vec![],

@@ -3,6 +3,7 @@
 //! Foreign domains never leave this module. A domain with invalid metadata counts as foreign and is logged: what Berth
 //! does not understand, it does not change.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -11,6 +12,7 @@ use berth_host::device::ObservedDevice;
 use berth_host::shared_cpus::CpuAffinity;
 use berth_model::host::ThreadSet;
 use berth_model::image::Sha256Digest;
+use berth_model::network::MacAddress;
 use berth_model::vm::{Accelerator, CpuFeatures, CpuModel, DomainState, Machine, StopReason};
 use berth_model::volume::DiskBus;
 use berth_model::{Bytes, ClusterId, Uid};
@@ -49,6 +51,7 @@ pub struct OwnDomain {
     pub pinned_threads: ThreadSet,
     /// Devices that can be detached, in ascending order.
     pub devices: Vec<ObservedDevice>,
+    pub tap_indexes: BTreeMap<MacAddress, u32>,
     /// The image in each CD drive.
     pub cds: Vec<Option<Sha256Digest>>,
     pub live_settings: berth_host::device::LiveSettings,
@@ -102,6 +105,7 @@ pub fn read_domain(cluster: ClusterId, xml: &str) -> DomainOwnership {
         pinned_threads: if affinity.vcpus.is_none() { read_pinned_threads(domain) } else { ThreadSet::default() },
         affinity,
         devices,
+        tap_indexes: read_tap_indexes(domain),
         cds: cd_drives(domain).map(|(_, drive)| read_cd(drive)).collect(),
         live_settings: crate::live_settings::read(domain),
         departure: departure::read(domain),
@@ -171,6 +175,17 @@ fn read_devices(domain: Node<'_, '_>) -> Vec<ObservedDevice> {
     let mut devices: Vec<_> = all.filter_map(device).collect();
     devices.sort_unstable();
     devices
+}
+
+/// Every release has ended the name of a tap with a dot and the position of its NIC.
+fn read_tap_indexes(domain: Node<'_, '_>) -> BTreeMap<MacAddress, u32> {
+    let all = metadata::child(domain, "devices").into_iter().flat_map(|devices| devices.children());
+    let tap = |interface: Node<'_, '_>| {
+        let part = |name, attribute| metadata::child(interface, name)?.attribute(attribute);
+        let (mac, (_, index)) = (part("mac", "address")?.parse().ok()?, part("target", "dev")?.rsplit_once('.')?);
+        (part("alias", "name")? == nic::alias(mac)).then_some((mac, index.parse().ok()?))
+    };
+    all.filter(|device| device.has_tag_name("interface")).filter_map(tap).collect()
 }
 
 fn read_affinity(domain: Node<'_, '_>, cpus: u32) -> CpuAffinity {
@@ -281,6 +296,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 affinity,
                 pinned_threads,
                 devices,
+                tap_indexes,
                 cds,
                 live_settings,
                 departure,
@@ -300,6 +316,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 affinity: Some(affinity),
                 pinned_threads,
                 devices,
+                tap_indexes,
                 cds,
                 live_settings,
                 is_verified: is_read_back,

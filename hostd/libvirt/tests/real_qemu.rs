@@ -340,7 +340,7 @@ fn differences_are_stored_in_domain_metadata() {
 #[test]
 fn nic_hotplug_is_idempotent() {
     let host = TestLibvirt::embedded();
-    let tap = Tap::new("");
+    let tap = Tap::new(".2");
     let vm = host.prepare_vm("card");
     vm.start();
     let (mac, network) = ("52:54:00:80:00:03".parse().unwrap(), host_network(1));
@@ -369,6 +369,7 @@ fn nic_hotplug_is_idempotent() {
     }
     let observed = || vm.backend.scan().unwrap().into_iter().find(|observed| observed.metadata.vm == vm.uid()).unwrap();
     assert_eq!((observed().devices, observed().degraded), (vec![ObservedDevice::Nic(mac)], vec![]));
+    assert_eq!(observed().tap_indexes, [(mac, 2)].into());
     let facts = vm.backend.inspect(vm.uid()).unwrap().nics;
     assert_eq!(facts, [NicFacts { mac: mac.to_string(), queues: 1, mtu: Some(1500) }]);
     for _ in 0..2 {

@@ -193,6 +193,7 @@ impl SimMachine {
             affinity: Some(domain.spec.affinity.clone()),
             pinned_threads: domain.spec.resources.exclusive_threads().collect(),
             devices: to_observed_devices(&domain.spec.devices),
+            tap_indexes: domain.spec.nics().map(|(_, nic)| (nic.address.mac, nic.index)).collect(),
             cds: domain.spec.guest.drives().into_iter().map(|cd| cd.map(|image| image.sha256)).collect(),
             live_settings: berth_host::device::LiveSettings {
                 boot_limits: domain.spec.guest.hardware.boot_limits,

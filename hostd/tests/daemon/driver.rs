@@ -145,6 +145,7 @@ impl Backend for FakeBackend {
                     devices: vec![],
                     is_verified: true,
                     is_held_by_migration: false,
+                    tap_indexes: [].into(),
                     departure: None,
                     cancelled_migrations: Vec::new(),
                     degraded: vec![],

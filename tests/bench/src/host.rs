@@ -264,6 +264,7 @@ fn running(entry: &DesiredEntry) -> Option<ObservedDomain> {
         devices: Vec::new(),
         is_verified: true,
         is_held_by_migration: false,
+        tap_indexes: [].into(),
         departure: None,
         cancelled_migrations: Vec::new(),
         degraded: Vec::new(),

@@ -128,6 +128,20 @@ fn start_and_restart_need_a_valid_lease() {
 }
 
 #[test]
+fn nic_on_the_tap_of_another_position_is_attached_anew() {
+    let nic = desired_vm(1, 5).placed.nics.remove(0);
+    let host = |index| {
+        let domain = ObservedDomain { tap_indexes: [(nic.address.mac, index)].into(), ..running_domain(1, 5) };
+        Host::new(&[always_entry(1, 5)], vec![domain])
+    };
+    assert_eq!(host(nic.index).plan().steps, []);
+    let device = berth_model::vm::DeviceKey::Nic(nic.address.mac);
+    assert_eq!(host(nic.index + 1).plan().steps, [Step::Unplug { vm: vm(1), device }]);
+    let start_lease = StartLease { expires_at: None, desired_set_confirmed: false };
+    assert_eq!(Host { start_lease, ..host(nic.index + 1) }.plan().steps, [], "the ledger may be an older copy");
+}
+
+#[test]
 fn domain_without_entry_is_only_an_orphan() {
     let host = Host::new(&[], vec![running_domain(1, 5), stopped_domain(2, 5)]);
     assert_eq!(host.plan(), HostPlan::default());

@@ -42,6 +42,7 @@ impl World {
                         devices: domain.devices.iter().map(Device::as_observed).collect(),
                         is_verified: ending == WorkResult::Success,
                         is_held_by_migration: false,
+                        tap_indexes: [].into(),
                         departure: None,
                         cancelled_migrations: Vec::new(),
                         degraded: vec![],
