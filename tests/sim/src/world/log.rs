@@ -59,6 +59,8 @@ pub(crate) struct Log {
     pub(crate) bytes: u64,
     /// When an entry last changed an object.
     pub(crate) last_change_at: u64,
+    /// The delays of entries whose answers were lost add up, and can hold up all others long after the fault.
+    pub(crate) delayed_until: u64,
 }
 
 impl Log {
@@ -109,6 +111,7 @@ impl World {
             }
             waiter = Waiter::Nobody;
             due += self.rng.within(0..1500);
+            self.log.delayed_until = due;
         }
         self.log.last_commit_due = due;
         self.log.pending_proposals.push_back(PendingProposal {

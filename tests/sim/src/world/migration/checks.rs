@@ -92,7 +92,7 @@ impl World {
     /// Long after the last fault, an operator reads what migrations and drains wait for, and gives them up.
     pub(in crate::world) fn give_up_waiting_moves(&mut self, state: &Cluster) {
         // While anything happens, a migration or a drain may be between two reasons.
-        if self.now < self.log.last_change_at + REACTION_TIME {
+        if self.now < self.log.last_change_at.max(self.log.delayed_until) + REACTION_TIME {
             return;
         }
         for migration in state.active_migrations().filter(|migration| migration.state == MigrationState::Queued) {
