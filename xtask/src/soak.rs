@@ -289,6 +289,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
         Part::Migration => vec![
             Phase::integration_tests("there and back", "test(guests_migrate_there_and_back_ten_times)"),
             Phase::integration_tests("busy guest", "test(busy_guest_stays_or_is_paused)"),
+            Phase::integration_tests("pauses", "test(busy_disk_outlasts_pauses)"),
             Phase::integration_tests("killed daemon", "test(migration_survives_daemon)"),
             Phase::integration_tests("killed libvirtd", "test(migration_survives_libvirtd)"),
             Phase::integration_tests("killed QEMU", "test(migration_survives_qemu)"),

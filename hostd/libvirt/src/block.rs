@@ -114,14 +114,19 @@ impl LibvirtBackend {
 
     /// Pauses the guest, which also completes and flushes its writes, or resumes it. Fails if it is not running.
     pub fn set_paused(&self, vm: VmUid, is_paused: bool) -> Result<(), BackendError> {
-        self.run_on_disks(vm, if is_paused { "pausing" } else { "resuming" }, move |domain| {
+        let change = move |domain: &Domain| {
             match (domain.get_state()?.0, is_paused) {
                 (sys::VIR_DOMAIN_RUNNING, true) => drop(domain.suspend()?),
                 (sys::VIR_DOMAIN_PAUSED, false) => drop(domain.resume()?),
                 _ => {}
             }
             Ok(())
-        })
+        };
+        if is_paused {
+            self.run_on_disks(vm, "pausing", change)
+        } else {
+            self.continue_guest(vm, || self.run_on_disks(vm, "resuming", change))
+        }
     }
 
     /// With `is_shallow`, only the top file of the disk is copied, because the target already reads as what is below it.

@@ -62,6 +62,8 @@ pub struct LibvirtBackend {
     guest_connection: LazyConnection,
     /// For jobs on disks, which must not wait for the start of another VM while their guest is paused.
     pub(crate) block_connection: LazyConnection,
+    /// For the checks after a pause, of which there may be one for each VM at once.
+    pub(crate) interrupt_connection: LazyConnection,
 }
 
 impl LibvirtBackend {
@@ -74,6 +76,7 @@ impl LibvirtBackend {
         let guests = LazyConnection::new(&options.uri, "guests");
         Self {
             block_connection: LazyConnection::new(&options.uri, "disks"),
+            interrupt_connection: LazyConnection::new(&options.uri, "interrupts"),
             options,
             operation_connection: operations,
             query_connection: scans,
@@ -239,11 +242,12 @@ impl LibvirtBackend {
 
     /// Resumes a paused guest. Does nothing if the VM is not paused.
     pub fn resume(&self, vm: VmUid) -> Result<(), BackendError> {
-        self.run_on_domain(vm, "ResumeFailed", "resuming", |domain| match domain.get_state()? {
+        let resume = |domain: &Domain| match domain.get_state()? {
             (sys::VIR_DOMAIN_PAUSED, _) => domain.resume().map(drop),
             (sys::VIR_DOMAIN_PMSUSPENDED, _) => domain.pm_wakeup(0).map(drop),
             _ => Ok(()),
-        })
+        };
+        self.continue_guest(vm, || self.run_on_domain(vm, "ResumeFailed", "resuming", resume))
     }
 
     /// Resets the machine like its reset button. Does nothing if the VM is not running.

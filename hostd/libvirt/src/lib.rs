@@ -22,6 +22,7 @@ pub mod guest;
 pub mod hotplug;
 mod hung;
 pub mod inspect;
+mod interrupts;
 pub mod killpoint;
 pub mod latency;
 pub mod layers;

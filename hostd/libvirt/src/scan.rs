@@ -325,16 +325,20 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 cancelled_migrations,
                 degraded,
                 machine: Some(machine),
-                has_old_qemu: is_program_replaced(&Path::new(RUN_DIR).join(format!("{name}.pid"))),
+                has_old_qemu: is_program_replaced(qemu_process_id(&name)),
                 qemu: if state.is_active() && hung::is_hung(domain) { QemuState::Hangs } else { QemuState::Answers },
             }))
         }
     }
 }
 
+pub(crate) fn qemu_process_id(domain_name: &str) -> Option<u32> {
+    let pid_file = Path::new(RUN_DIR).join(format!("{domain_name}.pid"));
+    fs::read_to_string(pid_file).ok()?.trim().parse().ok()
+}
+
 /// QEMU's version would not show this: distributions fix it without changing that number.
-fn is_program_replaced(pid_file: &Path) -> bool {
-    let pid = fs::read_to_string(pid_file).ok().and_then(|text| text.trim().parse::<u32>().ok());
+fn is_program_replaced(pid: Option<u32>) -> bool {
     let program = pid.and_then(|pid| fs::read_link(format!("/proc/{pid}/exe")).ok());
     program.is_some_and(|program| program.to_string_lossy().ends_with(" (deleted)"))
 }

@@ -146,6 +146,7 @@ fn use_every_feature_on(image: &str) {
         include_str!("server/templates.sh"),
         include_str!("server/tpm.sh"),
         include_str!("server/hardware.sh"),
+        include_str!("server/lose-interrupt.sh"),
         include_str!("server/running.sh"),
         include_str!("server/network.sh"),
         include_str!("server/pools.sh"),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_host::backend::BackendError;
@@ -15,6 +16,7 @@ use super::patch::{self, Booking};
 use super::{failed, rejected};
 use crate::block::unexpected;
 use crate::capabilities::Capabilities;
+use crate::connection::Connection;
 use crate::execute::{LibvirtBackend, find_domain};
 use crate::layers::create_snapshot;
 use crate::xml::{self, VmFiles};
@@ -46,7 +48,7 @@ impl LibvirtBackend {
         // The guest keeps its machine, whatever the VM is to get at its next boot.
         let spec = DomainSpec { machine: Machine::default(), ..spec.clone() };
         let (files, capabilities, memory) = (files.clone(), capabilities.clone(), memory.display().to_string());
-        self.block_connection.call(TIMEOUT, move |connection| {
+        let restore = move |connection: &Arc<Connection>| {
             let what = format!("loading the memory of VM {}", spec.metadata.name);
             let refused = |error| link.backend_error("StartFailed", &what, &error);
             // Invariant: Foreign domains are untouched.
@@ -69,6 +71,7 @@ impl LibvirtBackend {
             Domain::define_xml(connection, &definition).map_err(refused)?;
             Domain::domain_restore_flags(connection, &memory, Some(&definition), sys::VIR_DOMAIN_SAVE_RUNNING)
                 .map_err(refused)
-        })
+        };
+        self.continue_guest(vm, || self.block_connection.call(TIMEOUT, restore))
     }
 }

@@ -142,6 +142,7 @@ impl LibvirtBackend {
         if let Some(owners) = unless_stopped(owners)? {
             owners.restore();
         }
+        // Also for a guest that libvirt has continued: its pause may have lost an interrupt.
         if resume {
             self.resume(vm)?;
         }

@@ -11,7 +11,7 @@ use std::{fs, io};
 use berth_host::backend::BackendError;
 use berth_host::step::DomainSpec;
 use berth_model::vm::Machine;
-use berth_model::{Bytes, ClusterId, VmUid, VolumeUid};
+use berth_model::{Bytes, VmUid, VolumeUid};
 use virt_sys as sys;
 
 use super::cookie::Cookie;
@@ -28,7 +28,7 @@ use crate::{live_xml, metadata};
 /// A QEMU that receives a guest. Dropping it ends that QEMU.
 #[derive(Debug)]
 pub struct Incoming {
-    cluster: ClusterId,
+    backend: LibvirtBackend,
     client: Client,
     request: Request,
     directory: SocketDirectory,
@@ -86,7 +86,7 @@ impl LibvirtBackend {
         })?;
         take_back(&directory.path).map_err(|error| directory.error(&error))?;
         let answer = Cookie::read(&answer).map_err(|error| rejected(&what, &error))?.into_answer(copy);
-        Ok((Incoming { cluster, client, request, directory, sockets, _xml: xml }, answer))
+        Ok((Incoming { backend: self.clone(), client, request, directory, sockets, _xml: xml }, answer))
     }
 
     /// Ends the QEMU that receives the VM, if there is one. A domain that has arrived or was started here is left alone.
@@ -117,7 +117,8 @@ impl Incoming {
             self.request.flags |= sys::VIR_MIGRATE_PAUSED;
         }
         self.request.parameters.push(("destination_name", Parameter::Text(metadata::domain_name(vm))));
-        self.client.finish(&self.request, &cookie.for_libvirt(self.cluster, vm))?;
+        let cookie = cookie.for_libvirt(self.backend.options().cluster, vm);
+        self.backend.continue_guest(vm, || self.client.finish(&self.request, &cookie))?;
         if let Err(error) = self.directory.remove() {
             tracing::warn!(vm.id = %vm, %error, "the sockets of the finished migration are left behind");
         }

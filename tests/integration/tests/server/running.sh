@@ -53,6 +53,12 @@ head -c 4 screen.png | grep -q PNG
 berth vm vnc db --listen 127.0.0.1:5999 &
 wait_until bash -c 'head -c 3 < /dev/tcp/127.0.0.1/5999 | grep RFB'
 
+step 'a lost interrupt'
+lose_interrupt "$(domain_of db)"
+berth vm pause db
+berth vm resume db
+guest_still_writes
+
 step 'a snapshot and two backups'
 mkdir /srv/vault
 berth pool create vault --kind backup-directory --path /srv/vault

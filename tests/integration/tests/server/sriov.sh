@@ -39,6 +39,14 @@ check_runs_as_on_a_server sender
 guest_prints sender 'bytes from 192.0.2.1'
 mac=$(vm_field sender '.status.macs[0]')
 expect 'the sender' "$mac" "$(ip --json neighbour show 192.0.2.2 dev outside | jq --raw-output '.[0].lladdr')"
+
+step 'its function is spared when interrupts are repeated'
+# Only the firmware has read the disk of this guest, and so its queue looks stuck.
+berth vm pause sender
+berth vm resume sender
+wait_until sh -c 'journalctl --unit berth-hostd | grep "repeated the interrupts"'
+berth vm console sender --new --until 'bytes from 192.0.2.1' --timeout 5m > /dev/null
+expect 'state of the guest' running "$(virsh --quiet domstate "$(domain_of sender)")"
 remove_vm sender
 expect 'functions in the VLAN' 0 "$(ip link show "$card" | sed -n '/vlan 7/p' | wc --lines)"
 step done

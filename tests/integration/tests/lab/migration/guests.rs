@@ -1,6 +1,8 @@
 //! Two guests write to their disks and talk over one TCP connection while they migrate: one with local disks, one with
 //! shared ones.
 
+use berth_integration::World;
+
 use super::{SMALL_VM, host_of, migrate, other_host, start_world, wait_until_host_is_empty};
 use crate::storage::guest::Guest;
 use crate::storage::{berth, berth_json, create_shared_pool, file_names, try_berth};
@@ -25,6 +27,11 @@ mod soak {
     async fn busy_guest_stays_or_is_paused_as_its_owner_says() {
         super::migrate_busy_guest().await;
     }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn busy_disk_outlasts_pauses() {
+        super::pause_writing_guest(500).await;
+    }
 }
 
 async fn migrate_busy_guest() {
@@ -45,6 +52,25 @@ async fn migrate_busy_guest() {
     berth(world, "vm update busy --on-stall pause").await;
     migrate(world, "busy").await;
     guest.run("cmp /tmp/data /tmp/copy").await;
+}
+
+/// QEMU may lose an interrupt at each pause (decision 52).
+async fn pause_writing_guest(pauses: u32) {
+    let world = &World::up(1).await;
+    world.add_tiny_image().await;
+    berth(world, "volume create data --size 16MiB").await;
+    berth(world, &format!("vm create writer {SMALL_VM}")).await;
+    let guest = Guest::log_in(world, "writer").await;
+    berth(world, "vm disk attach writer data").await;
+    let write = format!("dd if=/dev/zero of={} bs=64k count=200 oflag=direct 2>/dev/null", guest.device("data").await);
+    guest.run(&format!("(until [ -e stop ]; do {write}; done; touch stopped) & :")).await;
+    for _ in 0..pauses {
+        berth(world, "vm pause writer").await;
+        berth(world, "vm resume writer").await;
+    }
+    guest.run("touch stop; until [ -e stopped ]; do usleep 50000; done").await;
+    let log = std::fs::read_to_string(world.lab().log_path("h1").unwrap()).unwrap();
+    println!("figure: repeated interrupts after {pauses} pauses: {}", log.matches("repeated the interrupts").count());
 }
 
 async fn travel(round_trips: u32) {
@@ -76,6 +102,8 @@ async fn travel(round_trips: u32) {
         .run(&format!("({send}; sleep 999) | nc {address} 7 >echoed & until [ -s echoed ]; do usleep 50000; done"))
         .await;
 
+    // The writes of this guest go on only if its next host notices that.
+    lose_interrupt(world, "shared").await;
     for _ in 0..2 * round_trips {
         for (name, _) in &guests {
             let copied = migrate(world, name).await["progress"]["diskTotalBytes"].as_u64().unwrap();
@@ -101,6 +129,12 @@ async fn travel(round_trips: u32) {
     assert_eq!(file_names(&pool, ".qcow2").len(), 2);
     let migrations = berth_json(world, "migration list").await;
     assert!(migrations["items"].as_array().unwrap().iter().all(|ended| ended["status"]["state"] == "Done"));
+}
+
+async fn lose_interrupt(world: &World, vm: &str) {
+    let uid = crate::uid(&world.api("c1").vm(vm).await.unwrap());
+    let script = format!("{}lose_interrupt berth-{uid}", include_str!("../../server/lose-interrupt.sh"));
+    world.lab().exec_in(&host_of(world, vm).await, &["bash", "-euc", &script]).unwrap();
 }
 
 /// A subshell that runs a command with `$n` from 0 until the file `stop` exists, and then writes their number to a file.
