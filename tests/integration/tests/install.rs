@@ -228,7 +228,8 @@ fn five_commands_start_a_vm_under_systemd() {
 
 #[test]
 fn guest_sends_through_a_virtual_function() {
-    let script = [PREPARATION, &first_cluster()[..4].concat(), include_str!("server/sriov.sh")].concat();
+    let checks = [include_str!("server/lose-interrupt.sh"), include_str!("server/sriov.sh")];
+    let script = [PREPARATION, &first_cluster()[..4].concat(), &checks.concat()].concat();
     run_on_sriov_server("server-13", &script, &packages());
 }
 

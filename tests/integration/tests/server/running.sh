@@ -54,10 +54,11 @@ berth vm vnc db --listen 127.0.0.1:5999 &
 wait_until bash -c 'head -c 3 < /dev/tcp/127.0.0.1/5999 | grep RFB'
 
 step 'a lost interrupt'
-lose_interrupt "$(domain_of db)"
+lose_interrupt "$(domain_of db)" ua-vol-
 berth vm pause db
 berth vm resume db
 guest_still_writes
+journalctl --unit berth-hostd | grep 'repeated the interrupts'
 
 step 'a snapshot and two backups'
 mkdir /srv/vault

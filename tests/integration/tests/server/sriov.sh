@@ -16,12 +16,15 @@ qemu-img convert "$(find /var/lib/berth -type f -name "*$tiny" | sed -n 1p)" sen
 mkdir boot added
 mount --options loop,offset=1MiB sender.raw boot
 cp "/boot/vmlinuz-$(uname -r)" boot/vmlinuz
-cp "$(modinfo --filename igbvf)" added
+cp "$(modinfo --filename igbvf)" "$(modinfo --filename virtio_blk)" added
 cat > added/send <<'SCRIPT'
 #!/bin/sh
 mount -t proc proc /proc
 mount -t sysfs sysfs /sys
+mount -t devtmpfs devtmpfs /dev
 insmod /igbvf.ko*
+insmod /virtio_blk.ko*
+while sleep 1; do dd if=/dev/vda of=/dev/null count=1 iflag=direct 2> /dev/null && echo 'read the disk'; done &
 ip address add 192.0.2.2/24 dev eth0
 ip link set eth0 up
 exec ping 192.0.2.1
@@ -41,10 +44,12 @@ mac=$(vm_field sender '.status.macs[0]')
 expect 'the sender' "$mac" "$(ip --json neighbour show 192.0.2.2 dev outside | jq --raw-output '.[0].lladdr')"
 
 step 'its function is spared when interrupts are repeated'
-# Only the firmware has read the disk of this guest, and so its queue looks stuck.
+guest_prints sender 'read the disk'
+lose_interrupt "$(domain_of sender)" virtio-disk0
 berth vm pause sender
 berth vm resume sender
-wait_until sh -c 'journalctl --unit berth-hostd | grep "repeated the interrupts"'
+berth vm console sender --new --until 'read the disk' --timeout 5m > /dev/null
+journalctl --unit berth-hostd | grep 'repeated the interrupts'
 berth vm console sender --new --until 'bytes from 192.0.2.1' --timeout 5m > /dev/null
 expect 'state of the guest' running "$(virsh --quiet domstate "$(domain_of sender)")"
 remove_vm sender

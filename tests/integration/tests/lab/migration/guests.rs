@@ -133,7 +133,7 @@ async fn travel(round_trips: u32) {
 
 async fn lose_interrupt(world: &World, vm: &str) {
     let uid = crate::uid(&world.api("c1").vm(vm).await.unwrap());
-    let script = format!("{}lose_interrupt berth-{uid}", include_str!("../../server/lose-interrupt.sh"));
+    let script = format!("{}lose_interrupt berth-{uid} ua-vol-", include_str!("../../server/lose-interrupt.sh"));
     world.lab().exec_in(&host_of(world, vm).await, &["bash", "-euc", &script]).unwrap();
 }
 
