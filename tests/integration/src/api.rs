@@ -14,6 +14,7 @@ use berth_proto::v1::history_service_client::HistoryServiceClient;
 use berth_proto::v1::host_service_client::HostServiceClient;
 use berth_proto::v1::image_service_client::ImageServiceClient;
 use berth_proto::v1::instance_type_service_client::InstanceTypeServiceClient;
+use berth_proto::v1::pool_service_client::PoolServiceClient;
 use berth_proto::v1::vm_service_client::VmServiceClient;
 use berth_proto::v1::volume_service_client::VolumeServiceClient;
 use berth_proto::v1::watch_vms_event::Event;
@@ -81,6 +82,7 @@ calls! {
     ListHistoryRequest, HistoryServiceClient, list_history, ListHistoryResponse;
     ListHostsRequest, HostServiceClient, list_hosts, ListHostsResponse;
     GetHostRequest, HostServiceClient, get_host, HostAnswer;
+    GetPoolRequest, PoolServiceClient, get_pool, PoolAnswer;
     GetStatusRequest, ClusterServiceClient, get_status, ClusterStatus;
 }
 

@@ -330,9 +330,17 @@ impl World {
                     .versions
                     .iter()
                     .any(|version| version.starts_with("berth-hostd ") && !version.contains(" 0.2."));
-                let lacks_machines =
-                    is_recent && inventory.machines.is_none_or(|machines| machines.machine_types.is_empty());
-                if lacks_machines { Err("it offers no machine types yet".into()) } else { Ok(()) }
+                if !is_recent {
+                    return Ok(());
+                }
+                if inventory.machines.is_none_or(|machines| machines.machine_types.is_empty()) {
+                    return Err("it offers no machine types yet".into());
+                }
+                // If a test stopped the daemon before that, the host would get no job until the leader's next round.
+                let request = v1::GetPoolRequest { name: "local".into(), ..v1::GetPoolRequest::default() };
+                let pool = api.send(request).await.map_err(|status| status.to_string())?.pool.unwrap_or_default();
+                let is_checked = pool.hosts.iter().any(|on_host| on_host.host == host && on_host.checked);
+                if is_checked { Ok(()) } else { Err("the leader has not checked its pool yet".into()) }
             })
             .await;
         }
