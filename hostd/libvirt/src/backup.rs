@@ -115,6 +115,9 @@ impl LibvirtBackend {
             if !ffi::has_backup(domain)? {
                 return Ok(true);
             }
+            if crashes_at_disconnect(domain)? && !remove_next_export(domain)? {
+                return Ok(false);
+            }
             match ffi::abort_domain_job(domain) {
                 // An earlier request has ended it just now.
                 Err(error) if error.code() == ErrorNumber::OperationInvalid => Ok(false),
@@ -129,6 +132,17 @@ fn crashes_at_disconnect(domain: &Domain) -> Result<bool, DomainAccessError> {
     let answer = monitor(domain, "query-version", &json!({}))?;
     let part = |name: &str| answer["qemu"][name].as_u64().unwrap_or_default();
     Ok((part("major"), part("minor"), part("micro")) < FIRST_QEMU_WITH_SAFE_DISCONNECT)
+}
+
+/// Returns whether none is left. libvirt would remove all at once. Each removal waits for the clients of its disk, and an
+/// old QEMU corrupts its memory if one of them is being disconnected just then (decision 53).
+fn remove_next_export(domain: &Domain) -> Result<bool, DomainAccessError> {
+    let exports = monitor(domain, "query-block-exports", &json!({}))?;
+    let Some(next) = array_items(&exports).next() else { return Ok(true) };
+    if !array_items(&exports).any(|export| export["shutting-down"] == true) {
+        monitor(domain, "block-export-del", &json!({ "id": next["id"], "mode": "hard" }))?;
+    }
+    Ok(false)
 }
 
 fn connection_name(disk: &LiveDisk) -> String {

@@ -92,6 +92,8 @@ pub struct Capabilities {
     pub has_working_thread_contexts: bool,
     /// Otherwise QEMU may crash when its main thread flushes such a disk, as at every pause.
     pub has_working_iothreads_for_ceph: bool,
+    /// Otherwise QEMU crashes if a guest is paused or reboots while a backup reads a disk with an IOThread (decision 53).
+    pub has_working_iothreads_for_backups: bool,
     /// Whether qcow2 can pass a discard on and keep the cluster, also in a merge.
     pub keeps_discarded_clusters: bool,
 }
@@ -285,6 +287,7 @@ impl Capabilities {
             keeps_discarded_clusters: answers.libvirt_version >= 9_005_000 && answers.qemu_version >= 9_001_000,
             // In these versions, the driver completes a request in the disk's thread even if another thread has made it.
             has_working_iothreads_for_ceph: !matches!(answers.qemu_version, 9_000_000..10_000_007 | 10_001_000..10_001_003),
+            has_working_iothreads_for_backups: answers.qemu_version >= 8_002_003,
         })
     }
 

@@ -49,7 +49,7 @@ impl LibvirtBackend {
             Ok(true) => {}
             Ok(false) => return,
             // QEMU may change these commands at any release.
-            Err(error) => tracing::info!(vm.id = %vm, %error, "cannot tell whether the guest has missed an interrupt"),
+            Err(error) => tracing::info!(vm.id = %vm, %error, "cannot check whether the guest has missed an interrupt"),
         }
         match qemu.signal_eventfds(devices) {
             Ok(()) => tracing::info!(vm.id = %vm, "repeated the interrupts of the guest's disks after a pause"),

@@ -17,6 +17,7 @@ pub(crate) mod cpu;
 pub mod disk;
 pub(crate) mod guest;
 mod hardware;
+mod iothreads;
 mod passthrough;
 pub(crate) mod slots;
 
@@ -25,7 +26,7 @@ use std::path::{Path, PathBuf};
 
 use berth_host::step::DomainSpec;
 use berth_model::host::NodeId;
-use berth_model::vm::{GuestSupport, Machine, MachineSupport, NodePages, Performance, Tuning, VideoModel};
+use berth_model::vm::{GuestSupport, Machine, MachineSupport, NodePages, Performance, VideoModel};
 use berth_model::volume::DiskBus;
 use berth_model::{Bytes, PageSize};
 
@@ -35,6 +36,7 @@ use crate::metadata::{self, StoredMetadata};
 use crate::user::QemuUser;
 
 use disk::{DiskKind, DiskSlot, HostIoSupport, VolumeFile};
+use iothreads::Iothreads;
 pub use nic::TapDevices;
 pub use slots::SpareSlots;
 
@@ -316,48 +318,6 @@ fn guest_numa_cells(spec: &DomainSpec, capabilities: &Capabilities) -> Vec<Guest
         }
     }
     cells
-}
-
-/// An IOThread serves about as many requests as this number of virtual CPUs can submit.
-const VCPUS_PER_IOTHREAD: u32 = 4;
-/// Few VMs have more busy disks.
-const MAX_SHARED_IOTHREADS: u32 = 8;
-
-/// The IOThreads of a domain.
-struct Iothreads {
-    /// Total number; 0 if QEMU does not support IOThreads.
-    count: u32,
-    /// Number of IOThreads that share the queues of the VM's own disk.
-    for_main_disk: u32,
-}
-
-impl Iothreads {
-    fn of(spec: &DomainSpec, capabilities: &Capabilities, degraded: &mut Vec<String>) -> Self {
-        let features = capabilities.disk;
-        if !features.iothread {
-            degraded.push("The disk has no IOThread: this host's QEMU does not support IOThreads.".to_owned());
-            return Self { count: 0, for_main_disk: 0 };
-        }
-        if spec.dedicated_iothreads == 0 && spec.guest.hardware.iothread_per_disk {
-            let volumes = spec.disks().filter(|disk| disk.bus == DiskBus::Virtio).count();
-            let count = u32::try_from(volumes + 1).unwrap_or(u32::MAX).min(Tuning::MAX_IOTHREADS);
-            return Self { count, for_main_disk: 1 };
-        }
-        if spec.dedicated_iothreads == 0 {
-            // Disks take turns on them. Unless that is requested, one disk does not get several: QEMU's drivers have had races.
-            return Self { count: spec.cpus.div_ceil(VCPUS_PER_IOTHREAD).min(MAX_SHARED_IOTHREADS), for_main_disk: 1 };
-        }
-        let count = spec.dedicated_iothreads;
-        let useful = if features.queues { count.min(spec.queues) } else { 1 };
-        if useful > 1 && !features.virtqueue_mapping {
-            degraded.push(format!(
-                "One IOThread serves all queues of the disk instead of {useful}: using several needs libvirt 10.0 and \
-                 QEMU 9.0."
-            ));
-            return Self { count, for_main_disk: 1 };
-        }
-        Self { count, for_main_disk: useful }
-    }
 }
 
 /// Maximum memory to which a running VM can grow, in at most 32 steps. After a restart, the added memory is part of the

@@ -51,7 +51,7 @@
     <controller type="pci" model="pcie-root-port" index="1"/>
     <controller type="pci" model="pcie-root-port" index="2"/>
     <disk type="file" device="disk">
-      <driver name="qemu" type="qcow2" cache="writeback" io="threads" discard="unmap" error_policy="stop" rerror_policy="stop" iothread="1" queues="2"/>
+      <driver name="qemu" type="qcow2" cache="writeback" io="threads" discard="unmap" error_policy="stop" rerror_policy="stop" queues="2"/>
       <source file="/var/lib/berth/volumes/0123456789abcdefghjk.qcow2"/>
       <backingStore type="file">
         <format type="qcow2"/>

@@ -4,7 +4,7 @@
   <title>default/web-1</title>
   <metadata>
     <berth:vm xmlns:berth="https://berth.dev/domain/1" cluster="lab" uid="0123456789abcdefghjk" project="default" name="web-1" incarnation="1" epoch="42" restarts="3">
-      <berth:degraded>One IOThread serves all queues of the disk instead of 2: using several needs libvirt 10.0 and QEMU 9.0.</berth:degraded>
+      <berth:degraded>The disks do not use the IOThreads: with them, a QEMU before 8.2.3 may crash during a backup.</berth:degraded>
     </berth:vm>
   </metadata>
   <memory unit="KiB">2097152</memory>
@@ -60,7 +60,7 @@
     <controller type="pci" model="pcie-root-port" index="1"/>
     <controller type="pci" model="pcie-root-port" index="2"/>
     <disk type="file" device="disk">
-      <driver name="qemu" type="qcow2" cache="none" io="native" discard="unmap" error_policy="stop" rerror_policy="stop" iothread="1" queues="4"/>
+      <driver name="qemu" type="qcow2" cache="none" io="native" discard="unmap" error_policy="stop" rerror_policy="stop" queues="4"/>
       <source file="/var/lib/berth/volumes/0123456789abcdefghjk.qcow2"/>
       <backingStore type="file">
         <format type="qcow2"/>

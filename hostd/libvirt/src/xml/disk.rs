@@ -279,12 +279,10 @@ pub(crate) fn volume_disk(
     let features = capabilities.disk;
     let driver = file.driver(slot.table_cache.for_disk(disk.spec.size), slot.write_through, capabilities);
     let is_virtio = disk.bus == DiskBus::Virtio;
+    let can_have_iothread =
+        features.iothread && capabilities.has_working_iothreads_for_backups && file.kind.takes_iothreads(capabilities);
     let driver = driver
-        .attr_if(
-            is_virtio && features.iothread && slot.iothread > 0 && file.kind.takes_iothreads(capabilities),
-            "iothread",
-            slot.iothread,
-        )
+        .attr_if(is_virtio && can_have_iothread && slot.iothread > 0, "iothread", slot.iothread)
         .attr_if(is_virtio && features.queues, "queues", budget::queues_per_volume(slot.cpus));
     Ok(file
         .kind

@@ -153,12 +153,31 @@ fn two_iothreads_match_golden_file() {
         let rendered = render(&spec, &files(), &capabilities(release, Accelerator::Kvm)).unwrap();
         let is_unsupported = release == LibvirtRelease::Libvirt9Qemu7;
         assert_eq!(rendered.degraded.len(), usize::from(is_unsupported), "{:#?}", rendered.degraded);
-        assert_eq!(
-            rendered.degraded.iter().any(|sentence| sentence.contains("needs libvirt 10.0 and QEMU 9.0")),
-            is_unsupported
-        );
+        assert_eq!(rendered.degraded.iter().any(|sentence| sentence.contains("before 8.2.3")), is_unsupported);
         assert_golden(release, "two-iothreads-kvm.xml", &rendered.xml);
     }
+}
+
+#[test]
+fn one_iothread_serves_all_queues_without_a_mapping() {
+    let old = capabilities(LibvirtRelease::Libvirt9Qemu7, Accelerator::Kvm);
+    let host = Capabilities { has_working_iothreads_for_backups: true, ..old };
+    let rendered = render(&two_iothread_spec(Accelerator::Kvm), &files(), &host).unwrap();
+    assert!(rendered.xml.contains("iothread=\"1\" queues="), "{}", rendered.xml);
+    assert!(matches!(&rendered.degraded[..], [only] if only.contains("needs libvirt 10.0 and QEMU 9.0")));
+}
+
+#[test]
+fn no_disk_has_an_iothread_if_a_backup_could_crash_qemu() {
+    let (mut spec, files) = testing::all_hardware_spec();
+    spec.guest.hardware.boot_bus = DiskBus::Virtio;
+    let host = Capabilities { hyperv: None, ..capabilities(LibvirtRelease::Libvirt11Qemu10, Accelerator::Kvm) };
+    let disks_with_iothread = |host: &Capabilities| {
+        let xml = render(&spec, &files, host).unwrap().xml;
+        xml.lines().filter(|line| line.contains("<driver") && line.contains("iothread=")).count()
+    };
+    assert!(disks_with_iothread(&host) > 1);
+    assert_eq!(disks_with_iothread(&Capabilities { has_working_iothreads_for_backups: false, ..host }), 0);
 }
 
 #[test]

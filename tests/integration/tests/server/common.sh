@@ -13,6 +13,7 @@ show_logs() {
     journalctl --no-pager --output cat --lines 30 --unit 'berth-*' --unit libvirtd
     dmesg | sed -n '/DENIED/p; /NFS/p'
     tail /var/log/berth/consoles/*/* || true
+    grep --before-context 3 'reason=crashed' /var/log/libvirt/qemu/*.log || true
     systemctl --no-pager --failed
 } >&2
 
@@ -24,6 +25,8 @@ berth() {
 
 domain_of() { echo "berth-$(vm_field "$1" .metadata.uid)"; }
 qemu_of() { cat "/run/libvirt/qemu/$(domain_of "$1").pid"; }
+# Berth gives the disks of such a QEMU no IOThread (decision 53).
+has_old_qemu() { [[ $(qemu-system-x86_64 --version) == *'version 7.'* ]]; }
 
 remove_vm() {
     berth vm stop "$1" --force

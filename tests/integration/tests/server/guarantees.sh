@@ -44,6 +44,10 @@ case $(vcpus_of old) in
 esac
 wait_until runs_only_on "$near" "$(iothread_of old)"
 expect 'threads of the daemon' "$others" "$(allowed_threads "$(systemctl show --value --property MainPID berth-hostd)")"
+mkdir /srv/vault
+berth pool create vault --kind backup-directory --path /srv/vault
+# Its disk still has an IOThread, with which such a QEMU may crash at the end of a backup.
+! has_old_qemu || for number in {1..30}; do berth backup create "old-$number" --vm old --pool vault > /dev/null; done
 expect 'processes' "$processes" "$(qemu_of old) $(qemu_of shared)"
 remove_vm shared
 berth vm stop old --force
@@ -77,8 +81,6 @@ for vm in first second; do
     check_runs_as_on_a_server "$vm"
     expect "topology of $vm" "cores='1' threads='2'" "$(topology_of "$vm")"
 done
-mkdir /srv/vault
-berth pool create vault --kind backup-directory --path /srv/vault
 service=$(systemctl show --value --property MainPID busy)
 guests=" $(qemu_of first) $(qemu_of second) "
 berth backup create nightly --vm first --pool vault &

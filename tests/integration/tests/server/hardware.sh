@@ -9,9 +9,11 @@ uuid=4c4c4544-0042-3010-8052-b4c04f4a3232
 { head -c 510 /dev/zero; printf '\x55\xaa'; head -c $((1024 * 1024 - 512)) /dev/urandom; } > second.iso
 berth image create second-cd --file second.iso
 berth volume create on-sata --size 16MiB
+iothreads=(--iothread-per-disk)
+! has_old_qemu || iothreads=()
 berth vm create devices --image tiny --cpus 1 --memory 128MiB --performance high --realtime --user-data serial.sh --cd tiny --cd '' \
     --boot-bus scsi --boot-serial ROOT-1 --nic-model e1000e --generation-id --watchdog poweroff --tablet usb --video virtio \
-    --machine-uuid $uuid --machine-serial 'S, <1>' --time-zone Asia/Tokyo --hyperv relaxed,vpindex,synic,stimer --iothread-per-disk --halted
+    --machine-uuid $uuid --machine-serial 'S, <1>' --time-zone Asia/Tokyo --hyperv relaxed,vpindex,synic,stimer "${iothreads[@]}" --halted
 berth vm disk attach devices on-sata --bus sata --serial DATA-1
 berth vm start devices --wait-timeout 15m
 check_runs_as_on_a_server devices

@@ -17,6 +17,8 @@ read_counter() { dd if=/dev/vdc bs=4096 count=1 iflag=direct | head -n 1; }
 GUEST
 guest_still_writes() {
     berth vm console db --new --until wrote --timeout 5m > /dev/null
+    # After a crash, the guest starts again and writes too.
+    expect 'process of the guest' "$first_qemu" "$(qemu_of db)"
     expect 'lost writes' '' "$(sed -n '/LOST/p' /var/log/berth/consoles/*/*)"
 }
 # The console cannot tell whether a silent guest is paused, spins, has lost an interrupt or waits for a disk.
@@ -33,6 +35,7 @@ guest_has() { guest_prints db "has $1" || { show_guest; false; }; }
 
 step 'hot-plug'
 berth vm create db --image tiny --cpus 1 --max-cpus 2 --memory 256MiB --max-memory 512MiB --performance standard --user-data writer.sh
+first_qemu=$(qemu_of db)
 guest_has '2 disks and 1 NICs'
 berth volume create data --size 160MiB
 berth volume create extra --size 16MiB
@@ -53,12 +56,16 @@ head -c 4 screen.png | grep -q PNG
 berth vm vnc db --listen 127.0.0.1:5999 &
 wait_until bash -c 'head -c 3 < /dev/tcp/127.0.0.1/5999 | grep RFB'
 
-step 'a lost interrupt'
-lose_interrupt "$(domain_of db)" ua-vol-
-berth vm pause db
-berth vm resume db
-guest_still_writes
-journalctl --unit berth-hostd | grep 'repeated the interrupts'
+if has_old_qemu; then
+    expect 'disks with an IOThread' '' "$(virsh dumpxml "$(domain_of db)" | sed -n '/<driver.*iothread=/p')"
+else
+    step 'a lost interrupt'
+    lose_interrupt "$(domain_of db)" ua-vol-
+    berth vm pause db
+    berth vm resume db
+    guest_still_writes
+    journalctl --unit berth-hostd | grep 'repeated the interrupts'
+fi
 
 step 'a snapshot and two backups'
 mkdir /srv/vault
@@ -67,4 +74,14 @@ berth snapshot create live --vm db
 berth backup create first --vm db
 berth backup create second --vm db
 berth backup show second | grep incremental
+guest_still_writes
+
+step 'pauses while a backup reads'
+berth backup create third --vm db --full &
+backup=$!
+while kill -0 "$backup" 2> /dev/null; do
+    berth vm pause db
+    berth vm resume db
+done
+wait "$backup"
 guest_still_writes
