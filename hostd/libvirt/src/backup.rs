@@ -49,14 +49,14 @@ pub struct BackupExport {
 }
 
 /// Earlier versions close a client's connection in the IOThread of its disk. With the fix for CVE-2024-7409, as in Debian 12,
-/// that fails an assertion and ends the VM.
-const FIRST_QEMU_WITH_SAFE_DISCONNECT: (u64, u64, u64) = (8, 2, 1);
+/// that fails an assertion and ends the VM. Decision 53 has their other crashes.
+pub(crate) const FIRST_QEMU_WITH_SAFE_EXPORTS: u32 = 8_002_003;
 
 impl LibvirtBackend {
     /// Returns one export for each disk. They exist until [`Self::end_backup`], which is also needed after an error.
     pub fn begin_backup(&self, vm: VmUid, disks: Vec<BackupDisk>) -> Result<Vec<BackupExport>, BackendError> {
         self.run_on_disks(vm, "starting a backup of", move |domain| {
-            let (socket, is_fragile) = (export_socket(domain)?, crashes_at_disconnect(domain)?);
+            let (socket, is_fragile) = (export_socket(domain)?, has_unsafe_exports(domain)?);
             // A new bitmap starts before the moment of the backup and the old one is read after it, so neither misses a write.
             let mut parents = Vec::new();
             for BackupDisk { disk, bitmap, parent_bitmap, other_bitmaps, .. } in &disks {
@@ -88,7 +88,7 @@ impl LibvirtBackend {
     /// Like [`Self::begin_backup`], but leaves the bitmaps alone. Each disk comes with its scratch file.
     pub fn export_disks(&self, vm: VmUid, disks: Vec<(LiveDisk, PathBuf)>) -> Result<Vec<BackupExport>, BackendError> {
         self.run_on_disks(vm, "reading the disks of", move |domain| {
-            let (socket, is_fragile) = (export_socket(domain)?, crashes_at_disconnect(domain)?);
+            let (socket, is_fragile) = (export_socket(domain)?, has_unsafe_exports(domain)?);
             start_exports(domain, &socket, disks.iter().map(|(disk, scratch_file)| (disk, &**scratch_file)))?;
             let export = |(disk, _): (LiveDisk, _)| {
                 let kept_as = is_fragile.then(|| connection_name(&disk));
@@ -115,7 +115,7 @@ impl LibvirtBackend {
             if !ffi::has_backup(domain)? {
                 return Ok(true);
             }
-            if crashes_at_disconnect(domain)? && !remove_next_export(domain)? {
+            if has_unsafe_exports(domain)? && !remove_next_export(domain)? {
                 return Ok(false);
             }
             match ffi::abort_domain_job(domain) {
@@ -128,10 +128,13 @@ impl LibvirtBackend {
 }
 
 /// Asks the VM's own process, which may be older than the installed QEMU.
-fn crashes_at_disconnect(domain: &Domain) -> Result<bool, DomainAccessError> {
+pub(crate) fn has_unsafe_exports(domain: &Domain) -> Result<bool, DomainAccessError> {
     let answer = monitor(domain, "query-version", &json!({}))?;
     let part = |name: &str| answer["qemu"][name].as_u64().unwrap_or_default();
-    Ok((part("major"), part("minor"), part("micro")) < FIRST_QEMU_WITH_SAFE_DISCONNECT)
+    let version = [part("major"), part("minor"), part("micro")]
+        .into_iter()
+        .fold(0_u64, |version, part| version.saturating_mul(1000).saturating_add(part));
+    Ok(version < FIRST_QEMU_WITH_SAFE_EXPORTS.into())
 }
 
 /// Returns whether none is left. libvirt would remove all at once. Each removal waits for the clients of its disk, and an

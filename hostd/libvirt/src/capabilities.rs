@@ -287,7 +287,7 @@ impl Capabilities {
             keeps_discarded_clusters: answers.libvirt_version >= 9_005_000 && answers.qemu_version >= 9_001_000,
             // In these versions, the driver completes a request in the disk's thread even if another thread has made it.
             has_working_iothreads_for_ceph: !matches!(answers.qemu_version, 9_000_000..10_000_007 | 10_001_000..10_001_003),
-            has_working_iothreads_for_backups: answers.qemu_version >= 8_002_003,
+            has_working_iothreads_for_backups: answers.qemu_version >= crate::backup::FIRST_QEMU_WITH_SAFE_EXPORTS,
         })
     }
 

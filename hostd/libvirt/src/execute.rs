@@ -314,11 +314,12 @@ impl LibvirtBackend {
             }
             match act(&domain).map_err(Into::into) {
                 Ok(()) => Ok(()),
+                // If the domain stopped in the meantime, there is nothing left to do.
+                Err(DomainAccessError::Unexpected(_)) if matches!(is_running(&domain), Ok(false)) => Ok(()),
                 Err(DomainAccessError::Unexpected(message)) => {
                     Err(BackendError::Failed { reason, operation: what, message })
                 }
                 Err(DomainAccessError::Libvirt(error)) if error.code() == ErrorNumber::NoDomain => Ok(()),
-                // If the domain stopped in the meantime, there is nothing left to do.
                 Err(DomainAccessError::Libvirt(error)) => match is_running(&domain) {
                     Ok(false) => Ok(()),
                     _ => Err(failed(&error)),

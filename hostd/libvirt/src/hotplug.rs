@@ -15,6 +15,7 @@ use roxmltree::{Document, Node};
 use virt::domain::Domain;
 use virt_sys as sys;
 
+use crate::backup::has_unsafe_exports;
 use crate::capabilities::Capabilities;
 use crate::element::Element;
 use crate::execute::LibvirtBackend;
@@ -300,7 +301,8 @@ fn plug_disk(
     let target = existing_target.unwrap_or_else(|| disk::free_target(disk.bus, |name| taken.contains(name)));
     // Distribute the disks over the IOThreads.
     let count = u32::try_from(both.live.disks.len()).unwrap_or(0);
-    let iothread = count.checked_rem(both.live.iothreads).map_or(0, |at| at + 1);
+    let usable_iothreads = if has_unsafe_exports(domain)? { 0 } else { both.live.iothreads };
+    let iothread = count.checked_rem(usable_iothreads).map_or(0, |at| at + 1);
     let on_bridge = both.bridge_slot_for(&alias).filter(|_| disk.bus == DiskBus::Virtio);
     let slot = DiskSlot {
         target: &target,
