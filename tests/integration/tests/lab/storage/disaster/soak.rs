@@ -62,7 +62,10 @@ async fn create_pools(world: &World, dir: &Path, url: &str, options: [&str; 2]) 
 }
 
 async fn identity(world: &World, name: &str) -> Value {
-    let vm = berth_json(world, &format!("vm show {name}")).await;
+    let mut vm = berth_json(world, &format!("vm show {name}")).await;
+    // Another cluster would derive another UUID, so a restore there writes the old one into the spec.
+    let machine_uuid = vm["status"]["machineUuid"].as_str().unwrap().to_owned();
+    vm["spec"]["guest"]["identity"]["uuid"] = json!(machine_uuid);
     let text = berth(world, &format!("vm show {name}")).await;
     // How an address was learned depends on the moment.
     let addresses: Vec<_> =
