@@ -214,6 +214,15 @@ fn only_a_host_that_loses_its_pool_alone_gives_up() {
 }
 
 #[test]
+fn host_that_is_last_to_get_its_pool_back_has_five_minutes() {
+    for (own_outage, expected) in [(300, 0), (420, 1)] {
+        let mut scenario = cluster(3, &[(PoolCut, 0, 0..60), (PoolCut, 1, 0..60), (PoolCut, 2, 0..own_outage)]);
+        scenario.settings.outages.pool_wait = Some(Millis::seconds(30));
+        assert_eq!(run(&scenario), Effects { restarts: expected, ..Effects::default() }, "{own_outage} s");
+    }
+}
+
+#[test]
 fn qemu_that_cannot_end_keeps_its_vm() {
     let mut scenario = Scenario { has_start_order: true, ..cluster(3, &[(PoolHung, 0, LONG)]) };
     scenario.settings.outages.pool_wait = Some(Millis::seconds(10));

@@ -316,10 +316,13 @@ async fn useful_move_is_proposed_once() {
 }
 
 type AnswerTask = dyn Fn(&Task) -> Result<TaskStatus, CallError> + Send + Sync;
+/// Returns the answer of a host, and the seconds that it takes.
+type ProbePool = dyn Fn(HostUid, &PoolProbe) -> (PoolOnHost, u64) + Send + Sync;
 
 /// Hosts that answer one kind of call by a function, and no other.
 pub(crate) enum ScriptedHosts {
     Tasks(Box<AnswerTask>),
+    Pools(Box<ProbePool>),
     BackupPool(fn(HostUid) -> Result<BackupAnswer, CallError>),
     CpuUse(Box<dyn Fn(HostUid) -> CpuUse + Send + Sync>),
 }
@@ -333,7 +336,10 @@ impl Hosts for ScriptedHosts {
     }
 
     async fn probe_pools(&self, host: &Host, probes: &[PoolProbe]) -> Result<Vec<PoolOnHost>, CallError> {
-        SilentHosts.probe_pools(host, probes).await
+        let Self::Pools(answer) = self else { return SilentHosts.probe_pools(host, probes).await };
+        let (states, seconds): (Vec<_>, Vec<_>) = probes.iter().map(|probe| answer(host.uid(), probe)).unzip();
+        advance_time(seconds.into_iter().max().unwrap_or_default()).await;
+        Ok(states)
     }
 
     async fn check_backups(&self, host: &Host, check: &BackupCheck) -> Result<BTreeMap<Uid, String>, CallError> {

@@ -10,7 +10,8 @@ echo 128 > /proc/sys/vm/nr_hugepages
 trap 'echo "failed: $BASH_COMMAND" >&2; show_logs' ERR
 
 show_logs() {
-    journalctl --no-pager --output cat --lines 30 --unit 'berth-*' --unit libvirtd
+    # A script that waits for a VM asks its guest agent every second.
+    journalctl --no-pager --output cat --unit 'berth-*' --unit libvirtd | sed '/getting information from the guest/d' | tail --lines 60
     dmesg | sed -n '/DENIED/p; /NFS/p'
     tail /var/log/berth/consoles/*/* || true
     grep --before-context 3 'reason=crashed' /var/log/libvirt/qemu/*.log || true

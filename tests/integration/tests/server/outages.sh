@@ -1,5 +1,5 @@
 # The NFS server hangs for all hosts and for one, and revokes locks; a thin volume of $thin_gib GiB migrates; the cluster shuts down.
-trap 'echo "failed: $BASH_COMMAND" >&2; berth vm list; berth ha status; berth migration list; show_logs; nft delete table cut; touch /srv/export/failed; sleep 60' ERR
+trap 'echo "failed: $BASH_COMMAND" >&2; berth vm list; berth ha status; berth migration list; berth vm events db || true; show_logs; nft delete table cut; touch /srv/export/failed; sleep 60' ERR
 cut_off() { nft "add table cut; add chain cut in { type filter hook input priority 0; ip saddr $1 tcp dport 2049 drop; }"; }
 runs_on() { [ "$(vm_field "$1" '.status.host + " " + .status.phase')" = "$2 Running" ]; }
 status_says() { [[ $(berth ha status) == *"$1"* ]]; }
@@ -37,10 +37,13 @@ expect 'protection on NFS 3' LocksOutliveHost "$(vm_field old '.status.condition
 berth ha explain db | grep 'NFS server releases'
 guest_prints db 'synced 3 '
 
-step 'the server hangs for all'
+step 'the server hangs for all, and returns to the second host later than the wait for a pool'
 cut_off 10.0.0.0/24
 wait_until status_says 'nor can any other host'
 sleep 45
+nft 'flush chain cut in; add rule cut in ip saddr 10.0.0.2 tcp dport 2049 drop'
+wait_until status_says 'it leaves after 40 s'
+sleep 50
 nft delete table cut
 wait_until status_lacks 'cannot use pool'
 db_writes
