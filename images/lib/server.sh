@@ -54,5 +54,7 @@ NETWORK
 
 server_disk() {
     # It boots with one CPU for the reason in images/tiny/README.md. The last four options save time under emulation.
-    debian_disk server-root 'quiet console=ttyS0,115200 no_timer_check panic=-1 maxcpus=1 mitigations=off tsc=reliable init_on_alloc=0 norandmaps' "$@"
+    # A server with a second NUMA node gets a hugepage of 1 GiB there, and others ignore that option. After the boot, the kernel's own
+    # memory may lie in each whole GiB of the node.
+    debian_disk server-root 'quiet console=ttyS0,115200 no_timer_check panic=-1 maxcpus=1 hugepagesz=1G hugepages=1:1 mitigations=off tsc=reliable init_on_alloc=0 norandmaps' "$@"
 }

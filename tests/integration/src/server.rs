@@ -45,12 +45,7 @@ pub fn run_on_numa_server(image: &str, script: &str, files: &[PathBuf]) {
         -cpu max,la57=off,family=23,model=1,topoext=on,x-force-features=on
         -object memory-backend-ram,id=first,size=3G -numa node,memdev=first,cpus=0-3
         -object memory-backend-ram,id=second,size=3G -numa node,memdev=second,cpus=4-5";
-    /// Later, the kernel's own memory may lie in each whole GiB of the node.
-    const EARLY_PAGE: &str = "type=11,value=io.systemd.credential:\
-        tmpfiles.extra=w /sys/devices/system/node/node1/hugepages/hugepages-1048576kB/nr_hugepages - - - - 1";
-    boot_and_run(&machine::image(image), script, files, |qemu| {
-        qemu.args(NODES.split_whitespace()).args(["-smbios", EARLY_PAGE])
-    });
+    boot_and_run(&machine::image(image), script, files, |qemu| qemu.args(NODES.split_whitespace()));
 }
 
 /// Like [`run_on_server`] with an SR-IOV card, `52:54:00:00:02:01`. A cable connects it to the NIC `…:02`.
