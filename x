@@ -53,6 +53,7 @@ soak      bindfs                      bindfs
 soak      bird2                       bird
 soak      frr                         vtysh
 soak      guestfish                   guestfish
+soak      linux-image-amd64           /boot/vmlinuz-*
 soak      libguestfs-xfs              /usr/lib/*/guestfs/supermin.d/*packages-xfs
 soak      jq                          jq
 soak      ipmitool                    ipmitool
