@@ -34,6 +34,7 @@ mod notifications;
 mod placement;
 mod pool_copies;
 mod pool_images;
+mod pool_losses;
 mod pools;
 mod rebalance;
 mod renewals;
@@ -56,8 +57,9 @@ use crate::update::UpdatePort;
 
 pub use agenda::{Agenda, AnyDuty, DutyId, Turn};
 pub use duty::{Context, Duty, Services, Step};
-pub(crate) use lost_pools::{is_used_anywhere, wait_after_common_outage, wait_for_pool};
+pub(crate) use lost_pools::wait_for_pool;
 pub use notifications::{Notifier, NotifyPort};
+pub(crate) use pool_losses::RETURN_TIME;
 pub use request::{BmcCall, HostCall, PortCall, Proposed, Reply, Request};
 pub use run::run;
 pub use streams::{DirectoryInbox, DirectoryLink, DirectoryMessage, NewStream};
@@ -65,12 +67,12 @@ pub use streams::{DirectoryInbox, DirectoryLink, DirectoryMessage, NewStream};
 /// The duties of a leader whose term starts at `now`. A cluster without an ID gets `cluster`. `management` are the subnets in
 /// which controllers and hosts reach each other.
 pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLink, now: Millis) -> Vec<AnyDuty> {
-    let last_uses = pools::LastUses::default();
+    let losses = pool_losses::PoolLosses::default();
     vec![
         AnyDuty::new(placement::Placement::new(cluster, management, now)),
         AnyDuty::new(rebalance::Rebalance::default()),
         AnyDuty::new(migrations::MigrationQueue::default()),
-        AnyDuty::new(pools::Pools::new(last_uses.clone())),
+        AnyDuty::new(pools::Pools::new(losses.clone())),
         AnyDuty::new(jobs::Jobs::default()),
         AnyDuty::new(images::Images::default()),
         AnyDuty::new(search::Search::default()),
@@ -88,7 +90,7 @@ pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLi
         AnyDuty::new(memory_relief::MemoryRelief::default()),
         AnyDuty::new(take_overs::TakeOvers::default()),
         AnyDuty::new(invitations::Invitations::new(now)),
-        AnyDuty::new(lost_pools::LostPools::new(last_uses)),
+        AnyDuty::new(lost_pools::LostPools::new(losses)),
         AnyDuty::new(start_order::StartsAndStops::default()),
         AnyDuty::new(merges::Merges::default()),
         AnyDuty::new(pool_copies::PoolCopies::default()),

@@ -17,7 +17,7 @@ use berth_state::failover::FenceObstacle;
 
 use super::protection::{self, NotProtected, should_come_back};
 use crate::drain::{Voter, majority_warning};
-use crate::leader::{is_used_anywhere, wait_after_common_outage, wait_for_pool};
+use crate::leader::RETURN_TIME;
 use crate::status::{derive_vm_status, pending_message, phase_of};
 
 /// Why a VM would not come back.
@@ -108,22 +108,20 @@ fn outage_of(view: &Cluster, vm: &Vm) -> Option<Stranding> {
 
 fn loss_of_pool(view: &Cluster, vm: &Vm, host: &Host) -> Option<Stranding> {
     let (pool, _) = view.lost_pool_of(vm)?;
+    let is_elsewhere =
+        view.hosts.values().any(|other| other.liveness == Liveness::Alive && view.pool_space(pool, other).is_ok());
     let can_leave = view.handles_outages() && view.can_give_up(vm);
-    let outlook = match wait_for_pool(view, vm) {
-        _ if !is_used_anywhere(view, pool) => "nor can any other host".into(),
+    let outlook = match crate::leader::wait_for_pool(view, vm) {
+        _ if !is_elsewhere => "nor can any other host".into(),
         _ if !can_leave && view.active_migration(vm.uid()).is_some() => {
             "its migration may still save the guest, and ends first; see 'berth migration list'".into()
         }
         _ if !can_leave => "it cannot leave by itself now".into(),
-        Ok(wait) => {
-            let longer = wait_after_common_outage(vm, wait);
-            let exception = if longer > wait {
-                format!(" ({} s if all hosts had lost the pool)", longer.0 / 1000)
-            } else {
-                String::new()
-            };
-            format!("it leaves after {} s{exception}, if it fits on another host", wait.0 / 1000)
+        Ok(wait) if wait < RETURN_TIME && vm.observed.as_ref().is_some_and(|observed| observed.state.is_active()) => {
+            let (usual, longer) = (wait.0 / 1000, RETURN_TIME.0 / 1000);
+            format!("it leaves after {usual} s ({longer} s after a wider outage), if it fits on another host")
         }
+        Ok(wait) => format!("it leaves after {} s, if it fits on another host", wait.0 / 1000),
         Err(reason) => reason.into(),
     };
     Some(Stranding::WithoutPool(format!("host {} cannot use pool {}; {outlook}", host.meta.name, pool.meta.name)))

@@ -13,23 +13,18 @@ use berth_state::failover::FailoverCommand;
 use berth_state::{Body, Cluster};
 
 use super::duty::{Duty, Step};
-use super::pools::LastUses;
+use super::pool_losses::PoolLosses;
 use crate::failover::forecast::vms_with_place;
 use crate::reconcile;
 use crate::storage::ProbeRound;
 
 const INTERVAL: Millis = Millis::seconds(1);
-/// Hosts do not get a pool back together: TCP retries at intervals that grow to two minutes, and an NFS server that has
-/// restarted then refuses to open files for 90 s.
-const RETURN_TIME: Millis = Millis::seconds(300);
 
 #[derive(Default)]
 pub(super) struct LostPools {
     /// By host and pool. A new leader waits afresh.
     lost_since: BTreeMap<(HostUid, Uid), Millis>,
-    /// The hosts that have had a pool since it last failed for all. A new leader knows only those that have it now.
-    returned: BTreeSet<(HostUid, Uid)>,
-    last_uses: LastUses,
+    found_losses: PoolLosses,
     pending_proposals: usize,
 }
 
@@ -50,7 +45,6 @@ impl Duty for LostPools {
         let (view, now) = (step.view, step.now);
         let since = |loss| (loss, self.lost_since.get(&loss).copied().unwrap_or(now));
         self.lost_since = losses(view).into_iter().map(since).collect();
-        self.note_returns(view);
         let given_up = view.held_vms().filter(|vm| matches!(vm.hold, Some(Hold::LostPool(_))));
         let mut bodies: Vec<Body> = given_up.filter_map(|vm| follow_up(view, vm)).collect();
         let hosts: BTreeSet<HostUid> = self.lost_since.keys().map(|(host, _)| *host).collect();
@@ -91,35 +85,18 @@ impl Duty for LostPools {
 }
 
 impl LostPools {
-    pub(super) fn new(last_uses: LastUses) -> Self {
-        Self { last_uses, ..Self::default() }
-    }
-
-    fn note_returns(&mut self, view: &Cluster) {
-        let before = std::mem::take(&mut self.returned);
-        for pool in watched_pools(view).filter(|pool| is_used_anywhere(view, pool)) {
-            for host in view.hosts.values() {
-                let user = (host.uid(), pool.meta.uid);
-                let has_pool = host.liveness == Liveness::Alive && view.pool_space(pool, host).is_ok();
-                if has_pool || before.contains(&user) {
-                    self.returned.insert(user);
-                }
-            }
-        }
+    pub(super) fn new(found_losses: PoolLosses) -> Self {
+        Self { found_losses, ..Self::default() }
     }
 
     fn is_due(&self, view: &Cluster, vm: &Vm, host: HostUid, now: Millis) -> bool {
         let Some((pool, _)) = view.lost_pool_of(vm).filter(|_| vm.hold.is_none() && view.can_give_up(vm)) else {
             return false;
         };
-        let loss = (host, pool.meta.uid);
-        let (Ok(mut wait), Some(since)) = (wait_for_pool(view, vm), self.lost_since.get(&loss)) else { return false };
-        if !self.returned.contains(&loss) {
-            wait = wait_after_common_outage(vm, wait);
-        }
-        // The hosts that seem to have the pool may not have been asked since it failed for all.
-        let is_alone = self.last_uses.is_used_after(pool.meta.uid, *since);
-        now.0 >= since.0 + wait.0 && (is_alone || is_stopped(vm))
+        let wait = wait_for_pool(view, vm).ok().zip(self.lost_since.get(&(host, pool.meta.uid)));
+        let Some((wait, since)) = wait else { return false };
+        // A VM that is down loses nothing by leaving, so it needs no proof.
+        if is_stopped(vm) { now.0 >= since.0 + wait.0 } else { self.found_losses.has_lasted(host, pool.meta.uid, wait) }
     }
 }
 
@@ -138,31 +115,21 @@ pub(crate) fn wait_for_pool(view: &Cluster, vm: &Vm) -> Result<Millis, &'static 
     settings.outages.pool_wait.ok_or("it waits for the pool; see 'berth ha settings --pool-wait'")
 }
 
-/// Replaces `wait` for a host that has not got its pool back yet, after it had failed for all.
-pub(crate) fn wait_after_common_outage(vm: &Vm, wait: Millis) -> Millis {
-    if is_stopped(vm) { wait } else { wait.max(RETURN_TIME) }
-}
-
 fn is_stopped(vm: &Vm) -> bool {
     vm.observed.as_ref().is_some_and(|observed| matches!(observed.state, DomainState::Stopped(_)))
-}
-
-fn watched_pools(view: &Cluster) -> impl Iterator<Item = &Pool> {
-    let is_enabled = view.handles_outages() && view.is_failover_active();
-    view.pools().filter(move |pool| is_enabled && pool.spec.kind.is_shared() && !pool.spec.kind.is_for_backups())
-}
-
-pub(crate) fn is_used_anywhere(view: &Cluster, pool: &Pool) -> bool {
-    view.hosts.values().any(|host| host.liveness == Liveness::Alive && view.pool_space(pool, host).is_ok())
 }
 
 /// Each living host with a shared pool that it cannot use, while another one can.
 fn losses(view: &Cluster) -> Vec<(HostUid, Uid)> {
     let mut losses = Vec::new();
-    for pool in watched_pools(view).filter(|pool| is_used_anywhere(view, pool)) {
-        let alive = view.hosts.values().filter(|host| host.liveness == Liveness::Alive);
-        let without = alive.filter(|host| ProbeRound::has_found_loss(view, pool, host));
-        losses.extend(without.map(|host| (host.uid(), pool.meta.uid)));
+    let is_enabled = view.handles_outages() && view.is_failover_active();
+    for pool in view.pools().filter(|pool| is_enabled && pool.spec.kind.is_shared() && !pool.spec.kind.is_for_backups())
+    {
+        let alive = || view.hosts.values().filter(|host| host.liveness == Liveness::Alive);
+        if alive().any(|host| view.pool_space(pool, host).is_ok()) {
+            let without = alive().filter(|host| ProbeRound::has_found_loss(view, pool, host));
+            losses.extend(without.map(|host| (host.uid(), pool.meta.uid)));
+        }
     }
     losses
 }

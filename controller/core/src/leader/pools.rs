@@ -3,7 +3,7 @@
 //! A round has two phases, because the hosts must read what one of them has written just before (see [`ProbeRound`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use berth_model::host::{Host, Liveness};
 use berth_model::storage::{LockRelease, Pool, PoolOnHost, PoolProbe};
@@ -12,6 +12,7 @@ use berth_state::Cluster;
 use berth_state::storage::StorageCommand;
 
 use super::duty::{Duty, Step, check_accepted};
+use super::pool_losses::{Answer, PoolLosses};
 use super::request::{HostCall, Request};
 use crate::error::Error;
 use crate::ports::CallError;
@@ -25,32 +26,10 @@ const IDLE_INTERVAL: Millis = Millis::seconds(600);
 /// Enough that a few hosts which do not answer leave room for the others.
 const MAX_PARALLEL_PROBES: usize = 32;
 
-/// For each pool, the start of the last complete round in which a host could use it. The state cannot tell that: it keeps
-/// the last answer of each host, however old.
-#[derive(Clone, Default)]
-pub(super) struct LastUses(Arc<Mutex<BTreeMap<Uid, Millis>>>);
-
-impl LastUses {
-    /// Whether a whole round since that time has found the pool working somewhere. Its answers are then in the state.
-    pub(super) fn is_used_after(&self, pool: Uid, time: Millis) -> bool {
-        self.lock().get(&pool).is_some_and(|began_at| *began_at > time)
-    }
-
-    fn record(&self, round: &Round) {
-        let mut uses = self.lock();
-        uses.retain(|uid, _| round.view.pools().any(|pool| pool.meta.uid == *uid));
-        uses.extend(round.used_pools.iter().map(|pool| (*pool, round.began_at)));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Uid, Millis>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 #[derive(Default)]
 pub(super) struct Pools {
     proofs: ProbeRound,
-    last_uses: LastUses,
+    losses: PoolLosses,
     round: Option<Round>,
     /// Those of the last round. A change starts the next one at once.
     inputs: Inputs,
@@ -79,23 +58,21 @@ fn pool_versions(view: &Cluster) -> Vec<(Uid, Generation)> {
 struct Round {
     /// The state at its start. A pool that is created later has no proof in this round.
     view: Cluster,
-    began_at: Millis,
-    /// The pools that a host has said it can use.
-    used_pools: BTreeSet<Uid>,
     /// Who is asked to write into which pool, one after the other. The first success drops the other writers of its pool.
     writers: VecDeque<(Pool, HostUid)>,
     readers: VecDeque<HostUid>,
+    /// By shared pool.
+    answers: BTreeMap<Uid, Vec<Answer>>,
     /// Calls and proposals without a reply.
     in_flight: usize,
 }
 
 impl Round {
-    fn note_uses(&mut self, known: &KnownStates, answers: &[PoolOnHost]) {
-        let asked = self.view.pools().zip(known).filter(|(_, known)| known.is_none());
-        for ((pool, _), answer) in asked.zip(answers) {
-            if matches!(answer, PoolOnHost::Ready { .. }) {
-                self.used_pools.insert(pool.meta.uid);
-            }
+    fn note_answers(&mut self, host: HostUid, known: &KnownStates, states: &[PoolOnHost], at: Millis) {
+        let asked = self.view.pools().zip(known).filter(|(_, known)| known.is_none()).map(|(pool, _)| pool);
+        for (pool, state) in asked.zip(states).filter(|(pool, _)| pool.spec.kind.is_shared()) {
+            let has_pool = matches!(state, PoolOnHost::Ready { .. });
+            self.answers.entry(pool.meta.uid).or_default().push(Answer { host, at, has_pool });
         }
     }
 }
@@ -141,9 +118,10 @@ impl Duty for Pools {
         }
         let readers = inputs.alive_hosts.iter().filter(|host| !self.answered_at.contains_key(host)).copied().collect();
         self.inputs = inputs;
-        let round =
-            Round { view: view.clone(), began_at: now, used_pools: BTreeSet::new(), writers, readers, in_flight: 0 };
-        self.continue_round(round, step);
+        self.continue_round(
+            Round { view: view.clone(), writers, readers, answers: BTreeMap::new(), in_flight: 0 },
+            step,
+        );
     }
 
     fn handle(&mut self, event: Event, step: &mut Step<'_, Event>) {
@@ -159,7 +137,7 @@ impl Duty for Pools {
                 }
             }
             Event::Probed { host, known, answer } => {
-                round.note_uses(&known, answer.as_deref().unwrap_or_default());
+                round.note_answers(host.uid(), &known, answer.as_deref().unwrap_or_default(), step.now);
                 match pool_states(&round.view, known, answer) {
                     Ok(pools) => round.in_flight += usize::from(self.commit_if_changed(host.uid(), pools, step)),
                     Err(error) => tracing::debug!(host = %host.meta.name, "cannot check the pools of a host: {error}"),
@@ -177,8 +155,8 @@ impl Duty for Pools {
 }
 
 impl Pools {
-    pub(super) fn new(last_uses: LastUses) -> Self {
-        Self { last_uses, ..Self::default() }
+    pub(super) fn new(losses: PoolLosses) -> Self {
+        Self { losses, ..Self::default() }
     }
 
     fn continue_round(&mut self, mut round: Round, step: &mut Step<'_, Event>) {
@@ -202,7 +180,7 @@ impl Pools {
             self.round = Some(round);
             return;
         }
-        self.last_uses.record(&round);
+        self.losses.record_round(step.view, round.answers);
         step.request(Request::CloseIdleConnections);
         let interval = Millis(MIN_INTERVAL.0 + INTERVAL_PER_HOST.0 * self.inputs.alive_hosts.len() as u64);
         self.next_round_at = Millis(step.now.0 + interval.0);

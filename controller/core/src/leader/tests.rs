@@ -316,8 +316,8 @@ async fn useful_move_is_proposed_once() {
 }
 
 type AnswerTask = dyn Fn(&Task) -> Result<TaskStatus, CallError> + Send + Sync;
-/// Returns the answer of a host, and the seconds that it takes.
-type ProbePool = dyn Fn(HostUid, &PoolProbe) -> (PoolOnHost, u64) + Send + Sync;
+/// Returns the answer of a host and the seconds that it takes, or nothing if the call fails.
+type ProbePool = dyn Fn(HostUid, &PoolProbe) -> Option<(PoolOnHost, u64)> + Send + Sync;
 
 /// Hosts that answer one kind of call by a function, and no other.
 pub(crate) enum ScriptedHosts {
@@ -337,7 +337,8 @@ impl Hosts for ScriptedHosts {
 
     async fn probe_pools(&self, host: &Host, probes: &[PoolProbe]) -> Result<Vec<PoolOnHost>, CallError> {
         let Self::Pools(answer) = self else { return SilentHosts.probe_pools(host, probes).await };
-        let (states, seconds): (Vec<_>, Vec<_>) = probes.iter().map(|probe| answer(host.uid(), probe)).unzip();
+        let answers: Option<(Vec<_>, Vec<_>)> = probes.iter().map(|probe| answer(host.uid(), probe)).collect();
+        let (states, seconds) = answers.ok_or_else(|| CallError::Failed("the connection broke".into()))?;
         advance_time(seconds.into_iter().max().unwrap_or_default()).await;
         Ok(states)
     }
