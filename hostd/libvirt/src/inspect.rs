@@ -364,11 +364,12 @@ fn process_id_of(thread: u32) -> Result<u32, String> {
     parse_proc_field(&status, "Tgid:").ok_or_else(|| format!("{path} has no process ID"))
 }
 
+/// Not from `smaps_rollup`: in Linux 6.1, that skips a mapping if the process changes another one meanwhile.
 fn hugepage_memory_of(process: u32) -> Result<Bytes, String> {
-    let path = format!("/proc/{process}/smaps_rollup");
-    let rollup = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
-    let kib = |name| parse_proc_field::<u64>(&rollup, name).unwrap_or(0);
-    Ok(Bytes((kib("Private_Hugetlb:") + kib("Shared_Hugetlb:")) * 1024))
+    let path = format!("/proc/{process}/status");
+    let status = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
+    // A kernel without hugepages has no such line.
+    Ok(Bytes(parse_proc_field::<u64>(&status, "HugetlbPages:").unwrap_or(0) * 1024))
 }
 
 fn parse_proc_field<T: std::str::FromStr>(text: &str, name: &str) -> Option<T> {

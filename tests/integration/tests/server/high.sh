@@ -9,7 +9,7 @@ pinned=$(for thread in $(ask_qemu '{"execute": "query-cpus-fast"}' '.return[]."t
     sed -n 's/^Cpus_allowed_list:\s*//p' "/proc/$thread/status"
 done | paste -sd ' ')
 expect 'threads of the vCPUs' "$(vm_field fast '.status.placement.vcpus | map(tostring) | join(" ")')" "$pinned"
-expect 'KiB in hugepages' 131072 "$(awk '/_Hugetlb:/ { sum += $2 } END { print sum }' "/proc/$qemu/smaps_rollup")"
+expect 'KiB in hugepages' 131072 "$(awk '/^HugetlbPages:/ { print $2 }' "/proc/$qemu/status")"
 queues='{"execute": "qom-get", "arguments": {"path": "/machine/peripheral/virtio-disk0", "property": "num-queues"}}'
 expect 'queues of the disk' 2 "$(ask_qemu "$queues" .return)"
 # The kernel has a worker for each queue pair: a process before Linux 6.4, and a thread of QEMU since then.
