@@ -42,7 +42,8 @@ pub use cli::{Cli, CommandOutput, run_controller, run_hostd};
 pub use host::{Domain, Host, is_process_running};
 pub use idle_guest::idle_image;
 pub use machine::{
-    GuestImage, checkout, image, kubectl_path, packages, program_dir, program_path, released_program_dir, tiny_image,
+    GuestImage, checkout, faketime_library, image, kubectl_path, packages, program_dir, program_path,
+    released_program_dir, tiny_image,
 };
 pub use manual::documented_commands;
 pub use programs::Programs;

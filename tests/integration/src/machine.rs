@@ -130,7 +130,10 @@ pub fn packages() -> Vec<PathBuf> {
 }
 
 /// The library that changes the clock of one process.
-pub(crate) fn faketime_library() -> PathBuf {
+///
+/// # Panics
+/// When it is not installed.
+pub fn faketime_library() -> PathBuf {
     let below = std::fs::read_dir("/usr/lib").into_iter().flatten().flatten();
     let mut found = below.map(|entry| entry.path().join("faketime/libfaketimeMT.so.1")).filter(|path| path.is_file());
     found.next().expect("libfaketime is installed; `./x setup` installs it")

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
-use berth_integration::{kubectl_path, program_path};
+use berth_integration::{faketime_library, kubectl_path, program_path};
 use berth_pki::{Authority, Identity, Role, San, SealingKey, Validity};
 use berth_released::{Release, releases};
 use berth_state::Cluster;
@@ -55,6 +55,10 @@ const LISTS: [(&str, &str); 32] = [
 
 /// The kinds that the Kubernetes API of the last release stores.
 const KUBE_KINDS: usize = 25;
+
+/// How long after the recording a controller believes to start. At today's time, it would rightly drop what has expired since,
+/// such as ended migrations after a week.
+const AGE_OF_DATA: Duration = Duration::from_secs(3600);
 
 /// Sentences for people: they may be reworded.
 const TEXTS: [&str; 3] = ["message", "purpose", "why"];
@@ -120,11 +124,15 @@ impl Controller {
 
         let (cluster, key) = backup_and_key(release);
         let authority = authority(&cluster, &key);
-        let day = Validity::for_days(SystemTime::now(), 1);
+        let recorded_at = SystemTime::UNIX_EPOCH + Duration::from_millis(cluster.last_entry_time.as_millis());
+        let since_recording = recorded_at.elapsed().unwrap_or_default();
+        let clock_lag = since_recording.saturating_sub(AGE_OF_DATA);
+        // Clients have the real time.
+        let validity = Validity::for_duration(recorded_at, since_recording + Duration::from_secs(86_400));
         let issue = |role, name: &str, sans: &[San], to: &Path| {
             fs::create_dir_all(to).unwrap();
             let identity = Identity::new(authority.cluster(), role, name).unwrap();
-            authority.issue(&identity, sans, day).unwrap().save(to).unwrap();
+            authority.issue(&identity, sans, validity).unwrap().save(to).unwrap();
         };
         fs::create_dir_all(folder.path().join("ca")).unwrap();
         authority.save(&folder.path().join("ca")).unwrap();
@@ -141,6 +149,8 @@ impl Controller {
         let log = fs::File::create(folder.path().join("log")).unwrap();
         let mut command = Command::new(program_path("berth-controller"));
         command.arg("--config").arg(own.join("controller.toml")).stdout(log.try_clone().unwrap()).stderr(log);
+        command.env("LD_PRELOAD", faketime_library()).env("FAKETIME", format!("-{}", clock_lag.as_secs()));
+        command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("FAKETIME_DISABLE_SHM", "1");
         let controller = Self { process: command.spawn().unwrap(), folder };
         controller.wait_until_up();
         controller
