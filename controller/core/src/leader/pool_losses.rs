@@ -82,3 +82,6 @@ impl Answer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
