@@ -86,21 +86,8 @@ missing_packages() {
         case $group in bench | soak) [ "$asked" = "$group" ] || continue ;; esac
         present "$probe" || echo "$package"
     done < <(needed)
-    missing_for_web
     # Ubuntu has Chromium only as a snap, which its users install themselves.
     [ "$(os_release ID)" != debian ] || present "${BERTH_CHROMIUM:-chromium}" || echo chromium
-}
-
-# What the build of the web console lacks. Where the distribution's Node.js is too old, xtask installs one with pip or micromamba.
-missing_for_web() {
-    local recent='^v?(20\.(19|[2-9][0-9])|22\.(1[2-9]|[2-9][0-9])|2[3-9]|[3-9][0-9])\.'
-    if present npm && [[ $(node --version 2> /dev/null) =~ $recent ]]; then
-        return
-    elif ! present node && [ "$(os_release ID)" = debian ] && [ "$(os_release VERSION_ID)" != 12 ]; then
-        printf '%s\n' nodejs npm
-    elif ! present micromamba && ! present pip3; then
-        echo python3-pip
-    fi
 }
 
 as_root() {

@@ -35,11 +35,8 @@ impl Scope {
             };
             let (own, passed_on) = command.split_at(command.find(" -- ").unwrap_or(command.len()));
             let given: Vec<_> = own.split(' ').collect();
-            let mut added = grammar
-                .as_ref()
-                .filter(|_| passed_on.is_empty())
-                .map(|root| placeholders(root, &given))
-                .unwrap_or_default();
+            let mut added =
+                grammar.as_ref().filter(|_| passed_on.is_empty()).map_or_default(|root| placeholders(root, &given));
             let missing = self.options.iter().filter(|(option, _)| !given.contains(&option.as_str()));
             added.extend(missing.map(|(option, value)| format!(" {option} {value}")));
             format!("{own}{}{passed_on}'{rest}", added.concat())

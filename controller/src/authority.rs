@@ -51,10 +51,10 @@ pub(crate) fn validity_in_cluster(control: &Control, role: Role) -> Validity {
 
 /// Validity of certificates from single sign-on: a working day. People then log in at the provider again, so those who have
 /// left the organisation lose access.
-pub(crate) const LOGIN_LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
+pub(crate) const LOGIN_LIFETIME: Duration = Duration::from_hours(12);
 /// A certificate with a shorter validity is from single sign-on: [`LOGIN_LIFETIME`], and a margin because certificates are
 /// backdated a little.
-pub(crate) const LOGIN_LIFETIME_THRESHOLD: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const LOGIN_LIFETIME_THRESHOLD: Duration = Duration::from_hours(24);
 
 /// How often the list of members is checked.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,7 +65,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Pause before a failed renewal is repeated.
 const RENEWAL_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// How often a controller checks its own certificate.
-const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60 * 60);
+const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
 /// Why no certificate was issued.
 #[derive(Debug, thiserror::Error)]
@@ -128,11 +128,11 @@ pub(crate) fn issue_with_authority(
         validity,
         issued_at_revision: epoch,
     } = params;
-    let mut names = address.map(|at| San::for_server(subject.name(), at)).unwrap_or_default();
+    let mut names = address.map_or_default(|at| San::for_server(subject.name(), at));
     names.extend(shared_addresses.iter().map(|shared| San::from_address(shared)));
     let mut certificate = authority.issue_for_request(request, subject, &names, validity, epoch.0)?;
     let stored = view.authority.as_ref();
-    certificate.push_str(&stored.map(|stored| stored.cross_signed_chain()).unwrap_or_default());
+    certificate.push_str(&stored.map_or_default(|stored| stored.cross_signed_chain()));
     let trusted = stored.and_then(|stored| stored.trusted_certificates());
     Ok((trusted.unwrap_or_else(|| authority.cert_pem().to_owned()), certificate))
 }
@@ -140,7 +140,7 @@ pub(crate) fn issue_with_authority(
 /// With a new key, because the autoscaler of a guest cluster cannot ask for a certificate.
 pub(crate) fn issue_to_autoscaler(control: &Control, name: &str) -> anyhow::Result<berth_pki::IssuedCertificate> {
     let (view, request) = (control.applied_state(), berth_pki::CertificateRequest::generate()?);
-    let cluster = view.info.map(|info| info.id.to_string()).unwrap_or_default();
+    let cluster = view.info.map_or_default(|info| info.id.to_string());
     let params = CertificateParams {
         identity: &Identity::new(cluster, Role::Autoscaler, name)?,
         address: None,
@@ -296,7 +296,7 @@ pub(crate) async fn import_authority(control: Control, dir: PathBuf) {
 
 async fn store_authority(control: &Control, dir: &std::path::Path, view: &Cluster) -> anyhow::Result<()> {
     let authority = Authority::load(dir)?;
-    let cluster = view.info.map(|info| info.id.to_string()).unwrap_or_default();
+    let cluster = view.info.map_or_default(|info| info.id.to_string());
     anyhow::ensure!(
         authority.cluster() == cluster,
         "it belongs to cluster {}, but this is cluster {cluster}",

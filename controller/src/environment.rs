@@ -29,7 +29,7 @@ impl Environment for SystemEnvironment {
     fn time_scale(&self) -> TimeScale {
         // A shorter lease or timeout is no setting for production, so only development builds obey the lab.
         let percent = std::env::var("BERTH_TEST_LIVENESS_PERCENT").ok().filter(|_| cfg!(debug_assertions));
-        percent.and_then(|percent| percent.parse().ok()).map(|percent| TimeScale { percent }).unwrap_or_default()
+        percent.and_then(|percent| percent.parse().ok()).map_or_default(|percent| TimeScale { percent })
     }
 
     fn random(&self) -> u128 {

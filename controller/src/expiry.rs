@@ -15,7 +15,7 @@ use berth_pki::{BrowserCertificate, Credentials, Validity, expiry_warning};
 use berth_proto::v1;
 use berth_state::Cluster;
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 /// Replacing the authority needs every person to act.
 const AUTHORITY_NOTICE_DAYS: u32 = 180;
 /// Less than the time at which clients of ACME renew it.

@@ -103,7 +103,7 @@ impl OidcLogin {
     fn secret(&self, name: Option<&SecretRef>) -> String {
         let secret = self.control.secret_of_setting(&self.control.applied_state(), name);
         let secret = secret.inspect_err(|error| tracing::warn!(%error, "cannot read the secret for single sign-on"));
-        secret.ok().flatten().map(|secret| berth_text::decode_lossy(&secret.0).trim().to_owned()).unwrap_or_default()
+        secret.ok().flatten().map_or_default(|secret| berth_text::decode_lossy(&secret.0).trim().to_owned())
     }
 
     fn device_client_id(&self) -> &str {

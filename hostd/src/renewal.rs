@@ -18,7 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_RENEWAL_JITTER_MS: u64 = 5000;
 /// How often a certificate is requested because the current one lacks the host's address. Controllers of release 0.1 issue
 /// certificates without it.
-const ADDRESS_RETRY_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+const ADDRESS_RETRY_INTERVAL: Duration = Duration::from_hours(24);
 
 /// Loads certificates that were replaced on disk, trusts the CAs that the leader sends, and renews the certificate when
 /// necessary. Runs as long as the daemon. `address` is what the host reports to controllers.

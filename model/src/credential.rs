@@ -31,7 +31,7 @@ impl Authority {
 
     /// Certificates to send after one's own, in PEM, so that peers that know only the previous CA trust it too.
     pub fn cross_signed_chain(&self) -> String {
-        self.former.as_ref().map(|former| [former.successor.as_str(), &former.certificate].concat()).unwrap_or_default()
+        self.former.as_ref().map_or_default(|former| [former.successor.as_str(), &former.certificate].concat())
     }
 }
 

@@ -167,7 +167,7 @@ pub enum ReadError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     /// This member is not the leader.
-    #[error("this member is not the leader; send the request to the leader{}", .leader.as_ref().map(|name| format!(" {name}")).unwrap_or_default())]
+    #[error("this member is not the leader; send the request to the leader{}", .leader.as_ref().map_or_default(|name| format!(" {name}")))]
     NotLeader {
         /// Name of the leader, if known.
         leader: Option<String>,

@@ -238,7 +238,7 @@ fn config(options: &Options) -> Result<Config, OpenError> {
         max_in_snapshot_log_to_keep: snapshots.entries_kept,
         // Entries that are still in the log are sent as entries, however many there are.
         replication_lag_threshold: u64::MAX / 2,
-        backoff: RECONNECT_BACKOFF.to_owned(),
+        backoff: Some(RECONNECT_BACKOFF.to_owned()),
         // A leader that can send but receives no responses stops its heartbeats, so that the others can elect a leader
         // that they can respond to.
         quorum_loss_probe_interval: Some(

@@ -1,4 +1,5 @@
-// Runs the function `main` of a TypeScript file, which Node.js 20 cannot load itself: node e2e/run.js FILE [ARGUMENT...]
+// Runs the function `main` of a TypeScript file: node e2e/run.js FILE [ARGUMENT...]
+// Node.js cannot load it itself, because the generated client of the API has enums.
 import { resolve } from "node:path";
 
 import { runnerImport } from "vite";

@@ -1,7 +1,7 @@
 //! `./x portability`: checks that Berth installs, builds and links on a Debian without backports.
 //!
 //! mmdebstrap creates a Debian chroot, with this machine's Rust toolchain and crate registry mounted read-only. In it,
-//! `./x setup` installs the packages as on any machine, and the host daemon is built and linked against that release's
+//! `./x` installs the packages as on any machine, and the host daemon is built and linked against that release's
 //! libvirt. `--trap qemu-utils` first reproduces a problem of some machines: one package is already installed from
 //! backports, but backports are not in apt's sources.
 

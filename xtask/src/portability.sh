@@ -34,11 +34,12 @@ if [ -n "$TRAP" ]; then
     inside dpkg-query -W "$TRAP"
 fi
 
-echo "==> ./x setup"
-inside /berth/x setup
-echo "==> ./x setup again"
+# Every command installs the packages. `setup` would also ask for Node.js, which is not Debian's.
+echo "==> ./x"
+inside /berth/x --help > /dev/null
+echo "==> ./x again"
 started=$(date +%s%N)
-inside /berth/x setup
+inside /berth/x --help > /dev/null
 echo "    $((($(date +%s%N) - started) / 1000000)) ms"
 
 echo "==> installed packages"

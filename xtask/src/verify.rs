@@ -90,7 +90,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let mut steps = Steps::default();
     for check in Check::value_variants() {
         if args.only.is_empty() || args.only.contains(check) {
-            let name = check.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
+            let name = check.to_possible_value().map_or_default(|value| value.get_name().to_owned());
             steps.run(&name, check.remedy(), || check.run());
         }
     }

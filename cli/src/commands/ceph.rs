@@ -120,7 +120,7 @@ fn view_of(answer: v1::CephAnswer) -> Result<CephView, Failure> {
 /// Empty if there is none.
 fn uid_of_disk(ceph: &CephView, host: &str, name: &str) -> String {
     let disk = ceph.status.disks.iter().find(|disk| disk.host == host && (disk.device == name || disk.name == name));
-    disk.map(|disk| disk.uid.clone()).unwrap_or_default()
+    disk.map_or_default(|disk| disk.uid.clone())
 }
 
 async fn follow(

@@ -55,7 +55,7 @@ fn kind_of(path: &str) -> Option<Kind> {
 /// Completes the help of the program and of all its commands.
 pub(crate) fn complete(program: Command) -> Command {
     let program = complete_command(program, "berth", None);
-    let examples = program.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let examples = program.get_after_help().map_or_default(ToString::to_string);
     program.after_long_help(format!("{examples}\n\n{EXIT_CODES_HELP}"))
 }
 
@@ -65,7 +65,7 @@ fn complete_command(mut command: Command, path: &str, parent_kind: Option<Kind>)
         command = command.about(about);
     }
     if let Some(examples) = examples::text(path) {
-        let before = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
+        let before = command.get_after_help().map_or_default(|text| format!("{text}\n\n"));
         command = command.after_help(before + &examples);
     }
     let command = command.mut_args(|arg| complete_argument(arg, kind)).mut_subcommands(|child| {

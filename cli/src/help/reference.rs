@@ -89,7 +89,7 @@ fn syntax(arg: &Arg) -> String {
         let marker = if arg.is_last_set() { "-- " } else { "" };
         return if arg.is_required_set() { format!("{marker}{value}") } else { format!("[{marker}{value}]") };
     };
-    let short = arg.get_short().map(|letter| format!("-{letter}, ")).unwrap_or_default();
+    let short = arg.get_short().map_or_default(|letter| format!("-{letter}, "));
     if !arg.get_action().takes_values() {
         format!("{short}--{long}")
     } else if arg.is_require_equals_set() {

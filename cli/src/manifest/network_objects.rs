@@ -360,7 +360,7 @@ mod tests {
     fn balancer_checks_its_first_tcp_port_by_default() {
         let check = |rest: &str| {
             let check = balancer(&format!("  vms: app=web\n  {rest}"), None)?.health_check;
-            Ok::<_, String>(check.map(|check| format!("{}{}", check.port, check.http_path)).unwrap_or_default())
+            Ok::<_, String>(check.map_or_default(|check| format!("{}{}", check.port, check.http_path)))
         };
         let (udp, both) =
             ("ports: [{ port: 53, protocol: udp }]", "ports: [{ port: 53, protocol: udp }, { port: 80 }]");

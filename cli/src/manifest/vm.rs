@@ -98,8 +98,8 @@ impl From<Nic> for v1::NicSpec {
         let Nic { network, mac, ip, prefixes, options } = nic;
         Self {
             network: network.to_string(),
-            mac: mac.map(|mac| mac.to_string()).unwrap_or_default(),
-            v4: ip.map(|ip| ip.to_string()).unwrap_or_default(),
+            mac: mac.map_or_default(|mac| mac.to_string()),
+            v4: ip.map_or_default(|ip| ip.to_string()),
             prefixes: prefixes.into_iter().map(|Prefix(text)| text).collect(),
             options: options.as_ref().map(Into::into),
         }
@@ -158,7 +158,7 @@ struct Disk {
 impl From<Disk> for v1::Disk {
     fn from(disk: Disk) -> Self {
         let Disk { name, bus, serial, read_only, _volume: _, _size: _ } = disk;
-        let bus = v1::DiskBus::from(bus.map(DiskBus::from).unwrap_or_default());
+        let bus = v1::DiskBus::from(bus.map_or_default(DiskBus::from));
         Self { name: name.to_string(), bus: bus.into(), read_only, serial, ..Self::default() }
     }
 }
@@ -302,7 +302,7 @@ impl VmManifest {
                 machine: machine_request(cpu_model, machine_type, nested),
                 mobility: mobility_request(eviction_strategy, migration.unwrap_or_default(), protection),
                 user_data: user_data.map(String::into_bytes),
-                user_data_secret: user_data_secret.map(|name| name.to_string()).unwrap_or_default(),
+                user_data_secret: user_data_secret.map_or_default(|name| name.to_string()),
                 vendor_data: vendor_data.map(String::into_bytes),
                 network_config: network_config.map(String::into_bytes),
                 ..v1::VmSpec::default()

@@ -96,7 +96,7 @@ fn other_user(root: &Path, device: &Path) -> Option<String> {
 
 pub(super) fn check_keeper(root: &Path) -> Finding {
     let shown = Command::new("systemctl").args(["show", "--property=LoadState,ActiveState", "berth-keeper"]).output();
-    let unit = shown.map(|output| output.stdout).unwrap_or_default();
+    let unit = shown.map_or_default(|output| output.stdout);
     keeper_finding(&String::from_utf8_lossy(&unit), root.join(HOSTD_CONFIG).exists())
 }
 

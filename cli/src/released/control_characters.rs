@@ -52,7 +52,7 @@ async fn find_faults(commands: &[(&str, &'static str)]) -> BTreeSet<String> {
                 (filler.text, filler.run_index, filler.required_alternative) = (text_of, run_index, *requested);
             }
             let ([data, notes], outcome) = Box::pin(run(&command, &matches)).await;
-            let notes = notes + &outcome.err().map(|failure| failure.render(false)).unwrap_or_default();
+            let notes = notes + &outcome.err().map_or_default(|failure| failure.render(false));
             for line in data.split('\n').map(str::trim_start).chain(notes.split('\n')) {
                 if line.contains(char::is_control) || line.starts_with(OWN_LINE) {
                     faults.insert(format!("berth {command}: {}", line.split(' ').next().unwrap()));

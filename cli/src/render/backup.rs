@@ -62,7 +62,7 @@ pub(crate) fn schedules(schedules: &[ScheduleView<'_>], style: Style) -> String 
         ];
         let rules: Vec<_> =
             rules.iter().filter(|(count, _)| *count > 0).map(|(count, rule)| format!("{count} {rule}")).collect();
-        let of_deleted = spec.keep_deleted.map(|span| format!("; {span} after deletion")).unwrap_or_default();
+        let of_deleted = spec.keep_deleted.map_or_default(|span| format!("; {span} after deletion"));
         table.add_row([
             Cell::plain(*pool),
             Cell::plain(&spec.name),
@@ -116,7 +116,7 @@ pub(crate) fn stored(items: &[StoredView], style: Style) -> String {
     let mut table = Table::new(["PROJECT", "NAME", "VOLUME", "SIZE", "CREATED", "ID", "DAMAGE"]);
     for StoredView { project, name, volume, created_at, id, size_bytes, damage } in items {
         let (size, damage) =
-            (size_bytes.map(|size| Bytes(size).to_string()).unwrap_or_default(), damage.clone().unwrap_or_default());
+            (size_bytes.map_or_default(|size| Bytes(size).to_string()), damage.clone().unwrap_or_default());
         table.add_row(
             [project, name, volume, &size, created_at, id, &damage].map(|text| Cell::plain(text_or_dash(text))),
         );

@@ -173,7 +173,7 @@ fn pools(spec: &GuestClusterSpec, status: &GuestClusterStatusView, style: Style)
             Cell::plain(pool.cpus.unwrap_or_default().to_string()),
             Cell::plain(memory.unwrap_or_default()),
             Cell::plain(disk.unwrap_or_default()),
-            Cell::plain(pool.performance.as_ref().map(keyword).unwrap_or_default()),
+            Cell::plain(pool.performance.as_ref().map_or_default(keyword)),
             Cell::plain(details.join("; ")),
         ]);
     }

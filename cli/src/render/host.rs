@@ -210,7 +210,7 @@ fn accelerator(view: &AcceleratorView) -> String {
     match (failed_step, detail) {
         (None, None) => name.clone(),
         (step, detail) => {
-            let step = step.as_ref().map(|step| format!("step {step} failed")).unwrap_or_default();
+            let step = step.as_ref().map_or_default(|step| format!("step {step} failed"));
             let parts: Vec<_> = [step.as_str(), detail.as_deref().unwrap_or_default()]
                 .into_iter()
                 .filter(|part| !part.is_empty())

@@ -52,7 +52,7 @@ pub(crate) fn list(images: &[ImageView], style: Style) -> String {
 
 pub(crate) fn show(image: &ImageView, style: Style) -> String {
     let ImageView { metadata, spec, status, .. } = image;
-    let import = status.import.as_ref().map(|job| section("Import", &job::details(job, style))).unwrap_or_default();
+    let import = status.import.as_ref().map_or_default(|job| section("Import", &job::details(job, style)));
     let mut lines = vec![("Name", metadata.name.clone()), ("Uid", metadata.uid.clone())];
     lines.extend(image.owner().map(|project| ("Project", project.to_owned())));
     if spec.sha256.is_empty() {

@@ -158,12 +158,12 @@ pub(crate) fn show(vm: &VmView, style: Style) -> String {
     }
     let mobility = [
         ("CPU model", spec.cpu_model.clone()),
-        ("Nested VMs", spec.nested.map(|is_on| super::yes_or_no(is_on).to_owned()).unwrap_or_default()),
+        ("Nested VMs", spec.nested.map_or_default(|is_on| super::yes_or_no(is_on).to_owned())),
         ("Machine UUID", status.machine_uuid.clone()),
         ("Machine type", spec.machine_type.clone()),
-        ("Eviction", spec.eviction_strategy.as_ref().map(keyword).unwrap_or_default()),
+        ("Eviction", spec.eviction_strategy.as_ref().map_or_default(keyword)),
         ("Migration", super::migration::options(&spec.migration)),
-        ("Protection", spec.protection.as_ref().map(keyword).unwrap_or_default()),
+        ("Protection", spec.protection.as_ref().map_or_default(keyword)),
     ];
     spec_rows.extend(mobility.into_iter().filter(|(_, text)| !text.is_empty()));
     spec_rows.extend(spec.nics.iter().map(|nic| {

@@ -84,7 +84,7 @@ impl SentSet {
         changed_vms: &ChangedVms,
         seal: &dyn Seal,
     ) -> DesiredSetDelta {
-        let incarnation = view.info.map(|info| info.incarnation).unwrap_or_default();
+        let incarnation = view.info.map_or_default(|info| info.incarnation);
         let is_known = incarnation == self.incarnation;
         self.incarnation = incarnation;
         let evictions = view.hosts.get(&host).map_or(&[][..], |host| &host.evictions);

@@ -366,7 +366,7 @@ impl HostSession {
             let ended = controllers.map(|ended| (ended.who.name.clone(), ended.from)).collect();
             Trust { authorities: authority.trusted_certificates().unwrap_or_default(), revoked: ended }
         };
-        let (before, now) = (self.sent_authority.as_ref().map(of).unwrap_or_default(), of(authority));
+        let (before, now) = (self.sent_authority.as_ref().map_or_default(of), of(authority));
         self.sent_authority = Some(Arc::clone(authority));
         (now != before).then_some(ToHost::Trust(now))
     }

@@ -116,7 +116,7 @@ impl<'a> Permissions<'a> {
         let confinement = Confinement::of(view, actor);
         let bindings = actor.as_service_account().map(|(project, name)| match confinement {
             Some(confinement) => (confinement.rules(), BTreeSet::new()),
-            None => project.parse().map(|project| bound_roles(view, seal, &project, name)).unwrap_or_default(),
+            None => project.parse().map_or_default(|project| bound_roles(view, seal, &project, name)),
         });
         Self { view, actor, bindings, confinement }
     }
@@ -173,7 +173,7 @@ impl<'a> Permissions<'a> {
         if resource != Resource::PersistentVolume {
             return !rules.is_empty() || !bound.is_empty();
         }
-        let name = access.name.split_once('.').map(|(_, claim)| claim.to_owned()).unwrap_or_default();
+        let name = access.name.split_once('.').map_or_default(|(_, claim)| claim.to_owned());
         let claim = Access { resource: Resource::Claim.plural().into(), name, ..access.clone() };
         bound.contains(&Right::VolumeRead) || rules.iter().any(|rule| permits(rule, access) || permits(rule, &claim))
     }
@@ -204,9 +204,9 @@ impl<'a> Permissions<'a> {
         let place = namespace
             .as_ref()
             .map_or_else(|| "at the cluster scope".into(), |name| format!("in the namespace {name:?}"));
-        let rights = access.required_rights().map(|(_, rights)| rights).unwrap_or_default();
+        let rights = access.required_rights().map_or_default(|(_, rights)| rights);
         let missing = rights.into_iter().find(|right| !self.view.is_allowed(self.actor, *right, namespace.as_ref()));
-        let reason = missing.map(|right| format!(": it requires the right {right}")).unwrap_or_default();
+        let reason = missing.map_or_default(|right| format!(": it requires the right {right}"));
         let (user, path) = (&self.actor.name, access.path());
         Err(Status::new(
             403,

@@ -97,7 +97,7 @@ impl Journal {
                 None => sources.remove(&key),
             };
             if let Some(revision) = revision.filter(|_| before.is_some() || after.is_some()) {
-                let revision = revision.max(after.as_ref().map(Source::revision).unwrap_or_default());
+                let revision = revision.max(after.as_ref().map_or_default(Source::revision));
                 entries.push(Arc::new(Entry { revision, key, before, after, transitions: Default::default() }));
             }
         }

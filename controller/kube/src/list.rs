@@ -80,7 +80,7 @@ impl Selection {
     }
 
     fn objects(&self, source: Option<&Source>, seal: &dyn Seal) -> Vec<Value> {
-        let mut objects = source.map(|source| show::objects(self.resource, source, seal)).unwrap_or_default();
+        let mut objects = source.map_or_default(|source| show::objects(self.resource, source, seal));
         objects.retain(|object| self.filter.selects(self.resource, object));
         objects
     }

@@ -141,7 +141,7 @@ impl From<Error> for Status {
         if let Some(context) = context {
             tracing::error!(code, "{message}: {context}");
         }
-        let message = format!("{message} [{code}]{}", hint.map(|hint| format!("; {hint}")).unwrap_or_default());
+        let message = format!("{message} [{code}]{}", hint.map_or_default(|hint| format!("; {hint}")));
         match kind {
             ErrorKind::Invalid => Self::invalid("spec", message),
             ErrorKind::AlreadyExists => Self { reason: "AlreadyExists", ..Self::new(409, message) },

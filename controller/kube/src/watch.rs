@@ -25,8 +25,8 @@ use crate::{Api, Client, show};
 
 /// Events are sent in pieces of about this size. A watcher that stops reading holds a few of them.
 const PIECE_BYTES: usize = 4 << 10;
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);
-const MAX_TIMEOUT: Duration = Duration::from_secs(86_400);
+const DEFAULT_TIMEOUT: Duration = Duration::from_mins(30);
+const MAX_TIMEOUT: Duration = Duration::from_hours(24);
 /// How often a watch checks that its client still has the right and that the cluster has a leader.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// With bookmarks, a quiet watch can continue after many other changes.
@@ -34,7 +34,7 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(30);
 
 fn transitions(entry: &Entry, resource: Resource, seal: &dyn Seal) -> Vec<Transition> {
     let objects = |source: &Option<Source>| {
-        let mut objects = source.as_ref().map(|source| show::objects(resource, source, seal)).unwrap_or_default();
+        let mut objects = source.as_ref().map_or_default(|source| show::objects(resource, source, seal));
         for object in &mut objects {
             object["metadata"]["resourceVersion"] = entry.revision.to_string().into();
         }

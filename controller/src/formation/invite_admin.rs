@@ -79,6 +79,6 @@ fn describe(status: &Status, address: &str) -> anyhow::Error {
         }
         _ => berth_proto::status::from_status(status).hint,
     };
-    let hint = hint.map(|hint| format!("\nhint: {hint}")).unwrap_or_default();
+    let hint = hint.map_or_default(|hint| format!("\nhint: {hint}"));
     anyhow!("the controller at {address} has created no invitation: {}{hint}", status.message())
 }

@@ -69,13 +69,10 @@ impl Join {
             bundle.member.id,
             bundle.cluster,
             bundle.member.name,
-            self.bundle
-                .as_ref()
-                .map(|path| format!(
-                    "Then delete {}: it contains the private key of this controller.\n",
-                    path.display()
-                ))
-                .unwrap_or_default()
+            self.bundle.as_ref().map_or_default(|path| format!(
+                "Then delete {}: it contains the private key of this controller.\n",
+                path.display()
+            ))
         ))
     }
 

@@ -64,11 +64,7 @@ impl AsyncWrite for Connection {
 
 /// Address and port from which a call comes.
 pub(super) fn client_address<T>(request: &Request<T>) -> String {
-    request
-        .extensions()
-        .get::<ConnectionInfo>()
-        .map(|connection| connection.client_address.to_string())
-        .unwrap_or_default()
+    request.extensions().get::<ConnectionInfo>().map_or_default(|connection| connection.client_address.to_string())
 }
 
 /// The caller, for the services behind a [`RoleInterceptor`].
@@ -186,7 +182,7 @@ fn authenticate_token(control: &Control, metadata: &MetadataMap) -> Result<(Iden
     let token: Token =
         text.ok_or_else(error::no_certificate)?.parse().map_err(|reason| error::invalid_token(&reason))?;
     let holder = control.token_holder(&token.name, &token.secret_hash()).map_err(error::status)?;
-    let cluster = control.applied_state().info.map(|info| info.id.to_string()).unwrap_or_default();
+    let cluster = control.applied_state().info.map_or_default(|info| info.id.to_string());
     let identity =
         Identity::new(cluster, Role::Operator, holder.account.to_string()).map_err(|_| error::no_certificate())?;
     Ok((identity, token, holder))

@@ -84,7 +84,7 @@ pub fn parse_write_request_as<R: WriteRequest>(
 ) -> Result<(Caller, String, R), Status> {
     let mut hashed = request.clone();
     let write = hashed.write_mut();
-    let id = write.as_mut().map(|write| std::mem::take(&mut write.request_id)).unwrap_or_default();
+    let id = write.as_mut().map_or_default(|write| std::mem::take(&mut write.request_id));
     if *write == Some(v1::Write::default()) {
         *write = None;
     }

@@ -114,7 +114,7 @@ impl CertificateService for Service {
         let is_reinstalled = is_new_installation && is_named_by_token && subject.role == berth_model::ActorRole::Host;
         let host_uid =
             if is_reinstalled { uid_after_reinstalling(&view, &subject.name).map_err(error::status)? } else { None };
-        let cluster = view.info.map(|info| info.id.to_string()).unwrap_or_default();
+        let cluster = view.info.map_or_default(|info| info.id.to_string());
         let certified = Identity::new(cluster, authority::certificate_role(subject.role), &*subject.name).map_err(
             |issue_error| to_status(Code::InvalidArgument, "BE-1001", format!("who.name: {issue_error}"), None),
         )?;
@@ -145,12 +145,12 @@ impl CertificateService for Service {
             });
         // The revision of the token, not of this response: an identity that was revoked since gains nothing by repeating the
         // request.
-        let epoch = joined.view.tokens.get(token.name.as_str()).map(|stored| stored.meta.revision).unwrap_or_default();
+        let epoch = joined.view.tokens.get(token.name.as_str()).map_or_default(|stored| stored.meta.revision);
         Ok(Response::new(v1::JoinResponse {
             certificate: Some(self.issue(&joined.view, &certified, address.as_deref(), &request, validity, epoch)?),
             controllers: self.controller_addresses(),
             member,
-            host_uid: host_uid.map(|uid| uid.to_string()).unwrap_or_default(),
+            host_uid: host_uid.map_or_default(|uid| uid.to_string()),
         }))
     }
 
@@ -171,7 +171,7 @@ impl CertificateService for Service {
         }
         let time = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Ok(Response::new(v1::CheckJoinResponse {
-            cluster: view.info.map(|info| info.id.to_string()).unwrap_or_default(),
+            cluster: view.info.map_or_default(|info| info.id.to_string()),
             controllers: self.controller_addresses(),
             time_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
             kernels,
@@ -191,7 +191,7 @@ impl CertificateService for Service {
         // Before the account is found, so that its deletion meanwhile revokes this certificate.
         let view = self.0.cluster_handle.view(Consistency::Linearizable).await.map_err(error::status)?;
         let name = super::session::account_of(&self.0, &logins, &user).await?;
-        let cluster = view.info.map(|info| info.id.to_string()).unwrap_or_default();
+        let cluster = view.info.map_or_default(|info| info.id.to_string());
         let subject = Identity::new(cluster, Role::Operator, &*name).map_err(|_| error::no_account(&name))?;
         let validity = Validity::for_duration(SystemTime::now(), authority::LOGIN_LIFETIME);
         let certificate = self.issue(&view, &subject, None, &request, validity, view.revision)?;

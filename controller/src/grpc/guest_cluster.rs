@@ -33,9 +33,9 @@ const BINDING_TIMEOUT: Duration = Duration::from_secs(20);
 const BINDING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Nobody revokes a kubeconfig that was forgotten, so none lives long unless somebody asks for it.
-const DEFAULT_KUBECONFIG_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
+const DEFAULT_KUBECONFIG_LIFETIME: Duration = Duration::from_hours(30 * 24);
 const KUBECONFIG_LIFETIMES: std::ops::RangeInclusive<Duration> =
-    Duration::from_secs(60)..=Duration::from_secs(366 * 86_400);
+    Duration::from_secs(60)..=Duration::from_hours(366 * 24);
 
 fn to_wire(view: &Cluster, actor: &Actor, cluster: &GuestCluster) -> v1::GuestCluster {
     let shows_consoles = view.is_allowed(actor, Right::VmConsole, Some(&cluster.meta.project));

@@ -129,14 +129,14 @@ fn record_to_wire(record: ChangeRecord) -> v1::HistoryRecord {
         revision: revision.0,
         at_ms: time.as_millis(),
         actor: actor.to_string(),
-        request_id: request.map(|id| id.to_string()).unwrap_or_default(),
+        request_id: request.map_or_default(|id| id.to_string()),
         command,
         kind: kind_to_wire(kind).into(),
         project: project.to_string(),
         name: name.to_string(),
         uid: uid.to_string(),
         exists,
-        previous_revision: undo.map(|undo| undo.previous_revision.0).unwrap_or_default(),
+        previous_revision: undo.map_or_default(|undo| undo.previous_revision.0),
     }
 }
 

@@ -25,7 +25,7 @@ fn to_wire(view: &Cluster, host: &Host) -> v1::Host {
     let mut wire = v1::Host { holdings, ..host_to_wire(host, &status::host_conditions(view, host), used) };
     for eviction in &mut wire.evictions {
         let vm = eviction.vm.parse().ok().and_then(|uid| view.vms.get(&VmUid(uid)));
-        eviction.called = vm.map(|vm| format!("{}/{}", vm.meta.project, vm.meta.name)).unwrap_or_default();
+        eviction.called = vm.map_or_default(|vm| format!("{}/{}", vm.meta.project, vm.meta.name));
     }
     wire
 }
@@ -92,9 +92,9 @@ fn orphan_answer(answer: &Answer, request_id: String) -> Response<v1::OrphanAnsw
     let vm = answer.vm().map(|(vm, _)| vm);
     let meta = vm.as_ref().map(|vm| &vm.meta);
     Response::new(v1::OrphanAnswer {
-        project: meta.map(|meta| meta.project.to_string()).unwrap_or_default(),
-        name: meta.map(|meta| meta.name.to_string()).unwrap_or_default(),
-        vm: meta.map(|meta| meta.uid.to_string()).unwrap_or_default(),
+        project: meta.map_or_default(|meta| meta.project.to_string()),
+        name: meta.map_or_default(|meta| meta.name.to_string()),
+        vm: meta.map_or_default(|meta| meta.uid.to_string()),
         revision: answer.revision.0,
         request_id,
     })

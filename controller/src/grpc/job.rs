@@ -31,7 +31,7 @@ pub(super) fn to_wire(view: &Cluster, job: &Job) -> v1::Job {
 /// What a job waits for before any host gets it.
 fn wait_in_state(view: &Cluster, job: &Job) -> Option<String> {
     if let Some(pool) = view.awaited_group(job) {
-        let cause = view.group_obstacle(pool).map(|cause| format!(": {cause}")).unwrap_or_default();
+        let cause = view.group_obstacle(pool).map_or_default(|cause| format!(": {cause}"));
         return Some(format!("waiting for volumes in pool {}{cause}", pool.meta.name));
     }
     if job.is_stream() && view.host_of_job(job).is_none() {

@@ -39,7 +39,7 @@ const MAX_TRACKED_CALLERS: usize = 4096;
 /// Maximum time until the response to a call begins.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for operations in guests, which may take ten minutes themselves.
-const OPERATION_RESPONSE_TIMEOUT: Duration = Duration::from_secs(660);
+const OPERATION_RESPONSE_TIMEOUT: Duration = Duration::from_mins(11);
 const OPERATE_METHOD: &str = "/berth.v1.AccessService/Operate";
 const APPLY_METHOD: &str = "/berth.v1.ManifestService/ApplyManifests";
 const EXPORT_METHOD: &str = "/berth.v1.ManifestService/RenderManifests";
@@ -131,9 +131,9 @@ fn identity_name(subject: &Identity) -> String {
 /// The access log entry of a call, in case that it is rejected.
 fn build_log_entry<B>(request: &Request<B>) -> AccessLogEntry {
     let connection = request.extensions().get::<ConnectionInfo>();
-    let actor = connection.and_then(|connection| connection.peer.as_ref().ok()).map(identity_name).unwrap_or_default();
+    let actor = connection.and_then(|connection| connection.peer.as_ref().ok()).map_or_default(identity_name);
     let method = request.uri().path().trim_start_matches("/berth.v1.").chars().take(100).collect();
-    let from = connection.map(|connection| connection.client_address.to_string()).unwrap_or_default();
+    let from = connection.map_or_default(|connection| connection.client_address.to_string());
     AccessLogEntry { actor, from, method, ..AccessLogEntry::default() }
 }
 

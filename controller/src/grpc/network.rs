@@ -129,7 +129,7 @@ impl NetworkService for Service {
         let target = caller::target(None, &request.project, &request.name);
         let network = admit::find_network(view, &target).map_err(error::status)?;
         let found = NeededAddresses::all(view, &self.0.cluster_handle.controller_ips()).find_in_network(&network.spec);
-        let problem = found.map(|found| format!("it contains {found}")).unwrap_or_default();
+        let problem = found.map_or_default(|found| format!("it contains {found}"));
         let network = Some(v1::Network { hosts: hosts_of(view, network), problem, ..to_wire(view, network) });
         Ok(Response::new(v1::NetworkAnswer { network, revision: view.revision.0, request_id: String::new() }))
     }

@@ -98,7 +98,7 @@ pub(super) fn to_wire(view: &Cluster, object: &NetworkObject) -> v1::NetworkObje
             status.used_addresses = u32::try_from(used).unwrap_or(u32::MAX);
             let needed = berth_control::network::NeededAddresses::all(view, &[]);
             let found = spec.ranges.iter().find_map(|range| needed.find_in(*range));
-            status.message = found.map(|found| format!("it contains {found}")).unwrap_or_default();
+            status.message = found.map_or_default(|found| format!("it contains {found}"));
             Kind::AddressPool(spec.into())
         }
     };

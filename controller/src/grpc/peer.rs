@@ -201,7 +201,7 @@ async fn sign_ticket(
     let ticket = Ticket {
         vm_uid: vm.meta.uid.to_string(),
         epoch: assignment.epoch.0,
-        incarnation: view.info.map(|info| info.incarnation.0).unwrap_or_default(),
+        incarnation: view.info.map_or_default(|info| info.incarnation.0),
         right,
         holder: holder.to_owned(),
         nonce: random.to_be_bytes(),

@@ -91,7 +91,7 @@ const MAX_EXAMPLES: usize = 16;
 
 fn explanation_to_wire(found: Explanation, max_hosts: usize) -> v1::Explanation {
     let considered = to_u32(found.hosts.len());
-    let chosen = found.best_candidate().map(|best| best.name.to_string()).unwrap_or_default();
+    let chosen = found.best_candidate().map_or_default(|best| best.name.to_string());
     let smallest_change = found.smallest_change.iter().flatten().map(|change| v1::FieldChange {
         field: capacity::changed_field(change).to_owned(),
         advice: change.to_string(),
@@ -240,7 +240,7 @@ impl PlacementService for Service {
     ) -> Result<Response<v1::ListProposalsResponse>, Status> {
         let (reader, _) = caller::parse_read_request(&self.context, request).await?;
         let view = reader.authorise_cluster_wide(Right::HostRead).map_err(error::status)?;
-        let named = |host| view.hosts.get(&host).map(|host| host.meta.name.to_string()).unwrap_or_default();
+        let named = |host| view.hosts.get(&host).map_or_default(|host| host.meta.name.to_string());
         let proposals = berth_control::rebalance::open_proposals(view).filter_map(|booking| {
             let vm = view.vms.get(&booking.vm)?;
             Some(v1::Proposal {

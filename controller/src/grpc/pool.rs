@@ -36,10 +36,10 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
             keep_deleted_ms: Some(copy.settings.keeps_deleted.0),
             bandwidth_bytes: copy.settings.bandwidth.unwrap_or_default().0,
         }),
-        secret: kind.secret().map(|secret| format!("{}/{}", secret.project, secret.name)).unwrap_or_default(),
+        secret: kind.secret().map_or_default(|secret| format!("{}/{}", secret.project, secret.name)),
         witness_lun: pool.witness_lun.clone().unwrap_or_default(),
         access: pool.backups.access.name().into(),
-        key: pool.backups.key.as_ref().map(|key| format!("{}/{}", key.project, key.name)).unwrap_or_default(),
+        key: pool.backups.key.as_ref().map_or_default(|key| format!("{}/{}", key.project, key.name)),
         schedules: pool.backups.schedules.iter().map(schedule_to_wire).collect(),
         ..Default::default()
     };
@@ -83,7 +83,7 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
         missing_images: if kind.stores_images() { missing_images(view, pool) } else { Vec::new() },
         being_read: pool.backups.is_being_read,
         copy_complete_at_ms: pool.backups.copy.as_ref().and_then(|copy| Some(copy.complete_at?.as_millis())),
-        copy_failure: pool.backups.copy.as_ref().map(|copy| copy.failure.clone()).unwrap_or_default(),
+        copy_failure: pool.backups.copy.as_ref().map_or_default(|copy| copy.failure.clone()),
         state_saved_at_ms: pool
             .backups
             .state_saved_at
@@ -127,7 +127,7 @@ fn schedule_to_wire((name, schedule): (&Name, &BackupSchedule)) -> v1::BackupSch
     v1::BackupSchedule {
         name: name.to_string(),
         selector: vms.map(|selector| selector.to_text()),
-        project: project.map(|project| project.to_string()).unwrap_or_default(),
+        project: project.map_or_default(|project| project.to_string()),
         cluster_state: saves_state,
         every_ms: every.0,
         at_ms: at.0,

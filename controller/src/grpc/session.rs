@@ -152,7 +152,7 @@ impl LoginService for Service {
             cluster: self.0.credentials.identity().cluster().to_owned(),
             single_sign_on: self.0.identity_providers.has_one(),
             passwords: view.has_logins(),
-            authority: pin.as_ref().map(berth_pki::pin_to_text).unwrap_or_default(),
+            authority: pin.as_ref().map_or_default(berth_pki::pin_to_text),
             controllers: self.0.raft_handle.status().members.into_iter().map(|status| status.member.api_addr).collect(),
             origins: origins::of_cluster(&self.0),
         }))

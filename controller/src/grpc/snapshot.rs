@@ -27,12 +27,7 @@ pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
         size_bytes: disk.spec.size.0,
         stored_bytes: disk.stored.0,
         pool: disk.file.pool.to_string(),
-        host: disk
-            .file
-            .host
-            .and_then(|host| view.hosts.get(&host))
-            .map(|host| host.meta.name.to_string())
-            .unwrap_or_default(),
+        host: disk.file.host.and_then(|host| view.hosts.get(&host)).map_or_default(|host| host.meta.name.to_string()),
         provenance: disk.provenance.as_ref().map(Into::into),
         damage: snapshot.damage.get(&disk.file.id).cloned().unwrap_or_default(),
     };
@@ -47,7 +42,7 @@ pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
     let stored = view.storage.snapshots.get(&(snapshot.meta.project.clone(), snapshot.meta.name.clone()));
     v1::Snapshot {
         meta: Some((&snapshot.meta).into()),
-        vm: snapshot.vm.as_ref().map(|vm| vm.name.to_string()).unwrap_or_default(),
+        vm: snapshot.vm.as_ref().map_or_default(|vm| vm.name.to_string()),
         disks: snapshot.disks.iter().map(disk_to_wire).collect(),
         ready: snapshot.is_good(),
         with_memory: snapshot.vm.as_ref().is_some_and(|vm| vm.has_memory),
@@ -55,10 +50,10 @@ pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
         excluded_volumes: snapshot.facts.excluded.iter().map(ToString::to_string).collect(),
         consistency: consistency.into(),
         consistency_reason: reason.into(),
-        schedule: snapshot.facts.schedule.as_ref().map(|(name, _)| name.to_string()).unwrap_or_default(),
+        schedule: snapshot.facts.schedule.as_ref().map_or_default(|(name, _)| name.to_string()),
         verified_at_ms: snapshot.facts.verified_at.map(Timestamp::as_millis),
         expires_at_ms: stored.and_then(|stored| view.expiry_after_vm(stored)).map(Timestamp::as_millis),
-        present_vm: Some(present_vm.map(|vm| vm.meta.name.to_string()).unwrap_or_default()),
+        present_vm: Some(present_vm.map_or_default(|vm| vm.meta.name.to_string())),
     }
 }
 
@@ -94,7 +89,7 @@ fn vm_backups_to_wire(view: &Cluster, vm: &Vm, now: Timestamp) -> v1::VmBackups 
         vm: vm.meta.name.to_string(),
         good: good.try_into().unwrap_or(u32::MAX),
         damaged: damaged.try_into().unwrap_or(u32::MAX),
-        latest: latest.map(|backup| backup.name.to_string()).unwrap_or_default(),
+        latest: latest.map_or_default(|backup| backup.name.to_string()),
         backed_up_at_ms: latest.map(|backup| backup.created_at.as_millis()),
         verified_at_ms: verified_at.map(Timestamp::as_millis),
         schedules: names(false),
@@ -107,7 +102,7 @@ fn vm_backups_to_wire(view: &Cluster, vm: &Vm, now: Timestamp) -> v1::VmBackups 
 fn planned_to_wire(PlannedRestore { backup, order, data, duration, place }: PlannedRestore) -> v1::PlannedRestore {
     v1::PlannedRestore {
         project: backup.meta.project.to_string(),
-        vm: backup.vm.map(|vm| vm.name.to_string()).unwrap_or_default(),
+        vm: backup.vm.map_or_default(|vm| vm.name.to_string()),
         backup: backup.meta.name.to_string(),
         backed_up_at_ms: backup.meta.created_at.as_millis(),
         start_order: order.map(|order| order.rank),

@@ -24,7 +24,7 @@ const QUEUE_LENGTH: usize = 4;
 pub(super) struct Service(pub(super) ServiceContext);
 
 pub(super) fn describe_own(context: &ServiceContext) -> v1::SystemInfo {
-    let uptime = clock_gettime(ClockId::CLOCK_BOOTTIME).map(Into::into).unwrap_or_default();
+    let uptime = clock_gettime(ClockId::CLOCK_BOOTTIME).map_or_default(Into::into);
     orders::describe_system(&context.updates_dir, uptime)
 }
 

@@ -139,7 +139,7 @@ fn describe(view: &Cluster, actor: &Actor) -> v1::UpdatesAnswer {
     v1::UpdatesAnswer {
         settings: Some(view.updates.spec().into()),
         checking: settings.is_some_and(|settings| !settings.is_checked),
-        problem: settings.map(|settings| settings.found.problem.clone()).unwrap_or_default(),
+        problem: settings.map_or_default(|settings| settings.found.problem.clone()),
         available: update::available_version(view).unwrap_or_default().into(),
         versions: known_versions(view),
         rollout: view.updates.rollout.as_ref().map(|rollout| rollout_to_wire(view, rollout)),
@@ -153,7 +153,7 @@ fn describe(view: &Cluster, actor: &Actor) -> v1::UpdatesAnswer {
 fn known_versions(view: &Cluster) -> Vec<v1::KnownVersion> {
     let (hosts, channel) = (update::host_versions(view), view.updates.spec().channel);
     let settings = view.updates.settings.as_ref().filter(|settings| !settings.spec.source.is_empty());
-    let found = settings.map(|settings| settings.found.clone()).unwrap_or_default();
+    let found = settings.map_or_default(|settings| settings.found.clone());
     let published = found.index.releases.iter().map(|release| release.version.as_str());
     let mut versions = Vec::from_iter(published.chain(hosts.keys().copied()).collect::<BTreeSet<_>>());
     versions.sort_by(|a, b| compare_versions(b, a));

@@ -115,7 +115,7 @@ pub fn spec_request(spec: v1::VmSpec) -> Result<CreateVm, Status> {
     let tuning_spec = tuning.map(PreferenceSpec::try_from).transpose().map_err(malformed("spec.tuning".into()))?;
     let hardware = guest.as_ref().and_then(|guest| guest.hardware.clone()).map(TryInto::try_into);
     let hardware = hardware.transpose().map_err(malformed("spec.guest.hardware".into()))?;
-    let identity = guest.as_ref().and_then(|guest| guest.identity.clone()).map(Into::into).unwrap_or_default();
+    let identity = guest.as_ref().and_then(|guest| guest.identity.clone()).map_or_default(Into::into);
     let guest = guest.map(convert::guest_overrides_from_wire).transpose().map_err(malformed("spec.guest".into()))?;
     let (guest, media) = guest.unwrap_or_default();
     let demands = devices

@@ -157,7 +157,7 @@ impl Client {
             .header(USER_AGENT, "berth")
             .header(ACCEPT, "application/json")
             .header(CONTENT_TYPE, kind)
-            .body(Full::from(body.map(Value::to_string).unwrap_or_default()))
+            .body(Full::from(body.map_or_default(Value::to_string)))
             .map_err(|error| format!("a request for {} is invalid: {error}", server.title))?;
         self.sender.ready().await.map_err(|error| broken(server, &error))?;
         self.sender.send_request(request).await.map_err(|error| broken(server, &error))

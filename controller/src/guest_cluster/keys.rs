@@ -26,7 +26,7 @@ use super::rights::holder_group;
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Kubernetes cannot replace its authorities without an outage, so they outlive the cluster.
-const AUTHORITY_LIFETIME: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+const AUTHORITY_LIFETIME: Duration = Duration::from_hours(30 * 365 * 24);
 /// How far the clock of a guest may differ from that of a controller.
 const CLOCK_SKEW: Duration = HOUR;
 
@@ -142,7 +142,7 @@ impl Certified {
         let mut roots = RootCertStore::empty();
         roots.add(certificate(&self.certificate)?).map_err(unusable)?;
         let key = PrivateKeyDer::from_pem_slice(own.key.as_bytes()).map_err(unusable)?;
-        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(berth_pki::crypto_provider())
             .with_safe_default_protocol_versions()
             .map_err(unusable)?
             .with_root_certificates(roots)

@@ -129,13 +129,13 @@ fn settings(cluster: &GuestCluster, node: &GuestNode, token_id: &str, facts: &Bo
         ("NODE_NAME", node.name.to_string()),
         ("TOKEN_ID", token_id.to_owned()),
         ("POD_SUBNET", networking.pod_subnet.to_string()),
-        ("POD_PREFIX", node.pod_prefix.map(|prefix| prefix.to_string()).unwrap_or_default()),
-        ("CLUSTER_MINOR", oldest.map(|[_, minor, _]| minor.to_string()).unwrap_or_default()),
+        ("POD_PREFIX", node.pod_prefix.map_or_default(|prefix| prefix.to_string())),
+        ("CLUSTER_MINOR", oldest.map_or_default(|[_, minor, _]| minor.to_string())),
         ("HAS_FALSE_LEARNERS", facts.oldest_etcd.is_some_and(|version| version < ETCD_WITH_TRUE_VOTERS).to_string()),
         ("IS_SLOW", cluster.spec.is_slow.to_string()),
         ("BACKUP_PORT", RESTORE_PORT.to_string()),
-        ("BACKUP_BYTES", backup.map(|backup| backup.size.0.to_string()).unwrap_or_default()),
-        ("BACKUP_SHA256", backup.map(|backup| backup.sha256.clone()).unwrap_or_default()),
+        ("BACKUP_BYTES", backup.map_or_default(|backup| backup.size.0.to_string())),
+        ("BACKUP_SHA256", backup.map_or_default(|backup| backup.sha256.clone())),
     ];
     variables.map(|(name, value)| format!("{name}={value}\n")).concat()
 }

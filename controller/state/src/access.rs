@@ -262,7 +262,7 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         },
         Body::CreateToken { purpose, .. } => rights_to_impersonate(cluster, actor, purpose),
         Body::DeleteToken { name, .. } => {
-            cluster.tokens.get(name).map(|token| rights_to_admit(actor, &token.purpose)).unwrap_or_default()
+            cluster.tokens.get(name).map_or_default(|token| rights_to_admit(actor, &token.purpose))
         }
         // The token determines what is permitted.
         Body::Join { .. } | Body::OpenSession { .. } => Vec::new(),
@@ -441,7 +441,7 @@ impl AccessGuard {
                 return self.state_before.authorise(actor, Right::DeviceUse, Some(&after.meta.project)).err();
             }
             let ObjectVersions::Vm { before, after: Some(after) } = &change.object else { return None };
-            let had = before.as_deref().map(UsedResource::used_by).unwrap_or_default();
+            let had = before.as_deref().map_or_default(UsedResource::used_by);
             let mut got = UsedResource::used_by(after).into_iter().filter(|resource| !had.contains(resource));
             got.find_map(|resource| {
                 let right = resource.required_right();

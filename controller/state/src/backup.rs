@@ -22,9 +22,9 @@ pub fn header(view: &Cluster, member: &str, now: Timestamp) -> Header {
     let info = view.info;
     let keys: BTreeSet<_> = view.sealed_values().map(|(_, sealed)| &sealed.key_id).collect();
     Header {
-        cluster: info.map(|info| info.id.to_string()).unwrap_or_default(),
-        incarnation: info.map(|info| info.incarnation.0).unwrap_or_default(),
-        cluster_version: info.map(|info| info.version).unwrap_or_default(),
+        cluster: info.map_or_default(|info| info.id.to_string()),
+        incarnation: info.map_or_default(|info| info.incarnation.0),
+        cluster_version: info.map_or_default(|info| info.version),
         revision: view.revision.0,
         made_at_ms: now.as_millis(),
         made_by: member.to_owned(),

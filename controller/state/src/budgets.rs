@@ -168,7 +168,7 @@ impl Cluster {
             return;
         }
         let entries = |vm: &Vm| self.budgets_of(vm).map(|budget| (budget.meta.uid, vm.uid())).collect::<Vec<_>>();
-        let [before, after] = [before, after].map(|vm| vm.map(entries).unwrap_or_default());
+        let [before, after] = [before, after].map(|vm| vm.map_or_default(entries));
         update_sets(&mut self.vms_by_budget, before, after);
     }
 

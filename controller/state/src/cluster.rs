@@ -298,7 +298,7 @@ impl Cluster {
         if before.map(|host| &host.images) != after.map(|host| &host.images) {
             self.storage.index.update_images(before, after);
         }
-        let (old, new) = (before.map(unfenced_vms).unwrap_or_default(), after.map(unfenced_vms).unwrap_or_default());
+        let (old, new) = (before.map_or_default(unfenced_vms), after.map_or_default(unfenced_vms));
         if let Some(host) = before.or(after).map(Host::uid) {
             if after.is_some_and(|host| host.awaiting_report_since.is_some()) {
                 self.hosts_awaiting_report.insert(host);

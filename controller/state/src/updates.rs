@@ -125,7 +125,7 @@ impl UpdateCommand {
 
 impl Updates {
     pub fn spec(&self) -> UpdateSpec {
-        self.settings.as_ref().map(|settings| settings.spec.clone()).unwrap_or_default()
+        self.settings.as_ref().map_or_default(|settings| settings.spec.clone())
     }
 
     pub fn running_rollout(&self) -> Option<&Arc<Rollout>> {

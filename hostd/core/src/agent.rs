@@ -469,7 +469,7 @@ impl Agent {
             let vm = step.vm();
             let start_deadline =
                 permitted_until.and_then(|until| earliest(Some(until), self.keeper.start_deadline(vm)));
-            let stamp = self.ledger.entries().get(&vm).map(LedgerEntry::stamp).unwrap_or_default();
+            let stamp = self.ledger.entries().get(&vm).map_or_default(LedgerEntry::stamp);
             let progress = self.progress.entry(vm).or_default();
             progress.step_in_progress = Some(StepKind::of(&step));
             progress.hotplug.attaching = step.attached_devices();

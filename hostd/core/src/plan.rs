@@ -308,7 +308,7 @@ pub(crate) fn compute_shared_cpus(desired: &HostDesired<'_>, scan: Option<&Scan>
         LedgerEntry::Absent(_) => None,
     });
     let orphaned = desired.orphaned.values().map(|desired_vm| &desired_vm.placed.resources);
-    SharedCpus::new(inventory, present.chain(orphaned), &scan.map(Scan::threads_in_use).unwrap_or_default())
+    SharedCpus::new(inventory, present.chain(orphaned), &scan.map_or_default(Scan::threads_in_use))
 }
 
 /// One VM with everything that affects its plan.

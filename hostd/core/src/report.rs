@@ -164,7 +164,7 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
     let previous = |pick: fn(&Observed) -> Option<berth_model::vm::Accelerator>| before.and_then(pick);
     let mut degraded = match observed_domain {
         Some(observed_domain) => observed_domain.degraded.clone(),
-        None => before.map(|before| before.degraded.clone()).unwrap_or_default(),
+        None => before.map_or_default(|before| before.degraded.clone()),
     };
     // The previous report may contain the line already.
     let mut add = |line: String| {
@@ -281,7 +281,7 @@ fn reported_devices(
     // A QEMU that hangs may be in the middle of taking a device.
     let hangs = observed.is_some_and(|observed| observed.qemu == QemuState::Hangs);
     if !fresh || hangs || progress.step_in_progress.is_some() {
-        return before.map(|before| (before.plug_count, before.plugged.clone())).unwrap_or_default();
+        return before.map_or_default(|before| (before.plug_count, before.plugged.clone()));
     }
     let count = match entry {
         LedgerEntry::Present(desired_vm) => desired_vm.plug_count,

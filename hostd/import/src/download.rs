@@ -210,7 +210,7 @@ pub(crate) fn download<'a>(
         }
         failures += 1;
         if failures == MAX_FAILURES {
-            let position = total.map(|total| format!(" after {length} of {total} bytes")).unwrap_or_default();
+            let position = total.map_or_default(|total| format!(" after {length} of {total} bytes"));
             return Err(HttpError::Transient(format!("{reason}{position}, in {MAX_FAILURES} attempts")).into());
         }
         client.back_off(failures)?;

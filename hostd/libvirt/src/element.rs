@@ -127,7 +127,7 @@ impl Element {
     /// The XML of this element and its content, indented by two spaces.
     pub(crate) fn render(&self) -> Result<String, ForbiddenCharacter> {
         self.check_characters()?;
-        let mut writer = Writer::new_with_indent(Vec::new(), b' ', 2);
+        let mut writer = Writer::new_with_indent(Vec::new(), ' ', 2);
         self.write(&mut writer);
         let mut text = String::from_utf8(writer.into_inner()).expect("XML that is made of strings is valid UTF-8");
         text.push('\n');

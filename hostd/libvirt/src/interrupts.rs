@@ -32,7 +32,7 @@ impl LibvirtBackend {
     /// Runs a call that may continue a paused guest, and then watches its disks in the background.
     pub(crate) fn continue_guest<T>(&self, vm: VmUid, call: impl FnOnce() -> T) -> T {
         // A paused QEMU has no eventfds for the interrupts of disks, so none of them is among these.
-        let devices = QemuProcess::of(vm).map(|qemu| qemu.devices()).unwrap_or_default();
+        let devices = QemuProcess::of(vm).map_or_default(|qemu| qemu.devices());
         let result = call();
         if let Some(qemu) = QemuProcess::of(vm) {
             let backend = self.clone();

@@ -138,7 +138,7 @@ pub(crate) fn read_machine(domain: Node<'_, '_>) -> Machine {
     Machine {
         machine_type: os_type.and_then(|os_type| os_type.attribute("machine")).map(str::to_owned),
         cpu: model.map_or(CpuModel::Host, |model| CpuModel::Named(model.to_owned())),
-        features: named.filter(|_| domain.attribute("type") == Some("kvm")).map(required_features).unwrap_or_default(),
+        features: named.filter(|_| domain.attribute("type") == Some("kvm")).map_or_default(required_features),
         ..Machine::default()
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use netlink_sys::Socket;
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use nix::libc::NETLINK_NETFILTER;
 use tokio::net::UnixDatagram;
 use tokio::time::sleep;
 use tracing::{error, warn};
@@ -62,8 +62,8 @@ impl FilterGuard {
 
 /// Tokio has no type for netlink sockets, but a `UnixDatagram` receives from any datagram socket in the same way.
 fn subscribe_rule_changes() -> io::Result<UnixDatagram> {
-    let mut socket = Socket::new(NETLINK_NETFILTER)?;
-    socket.set_non_blocking(true)?;
+    let socket = Socket::new(NETLINK_NETFILTER)?;
+    socket.set_nonblocking(true)?;
     socket.bind_auto()?;
     socket.add_membership(NFT_CHANGES_GROUP)?;
     UnixDatagram::from_std(socket.as_fd().try_clone_to_owned()?.into())

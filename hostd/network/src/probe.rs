@@ -7,7 +7,6 @@ use std::sync::{Arc, LazyLock};
 use berth_model::network::HealthCheck;
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -15,7 +14,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 static TLS: LazyLock<TlsConnector> = LazyLock::new(|| {
-    let provider = default_provider();
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange, but is Berth's only cryptography")]
+    let provider = rustls::crypto::ring::default_provider();
     let verifier = Arc::new(AnyCertificate(provider.signature_verification_algorithms.supported_schemes()));
     let builder = ClientConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions();
     let builder = builder.expect("the provider supports the default versions").dangerous();
@@ -103,7 +103,7 @@ mod tests {
     async fn serve(listener: TcpListener) {
         let own = rcgen::generate_simple_self_signed(["other.example".to_owned()]).unwrap();
         let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
-        let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        let config = ServerConfig::builder_with_provider(Arc::clone(TLS.config().crypto_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

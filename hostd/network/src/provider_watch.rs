@@ -85,7 +85,7 @@ impl Sightings {
             Addressing::Range { gateway, .. } => format!("the gateway {gateway} does not answer"),
             Addressing::Dhcp | Addressing::None => "no DHCP server answers the guests".into(),
         };
-        let vlan = provider.vlan.map(|vlan| format!("VLAN {vlan} of ")).unwrap_or_default();
+        let vlan = provider.vlan.map_or_default(|vlan| format!("VLAN {vlan} of "));
         let (bridge, interface) = (bridge_name(guests.network.number), &provider.interface);
         Some(format!("{bridge}: {what} on {vlan}{interface}; check it, the VLAN and the port of the switch"))
     }

@@ -29,7 +29,7 @@ pub(crate) fn encode_command(name: &str, arguments: Value) -> String {
 /// The value that the agent returned; null if the answer has none.
 pub fn return_value(answer: &str) -> Value {
     let mut answer: Value = serde_json::from_str(answer).unwrap_or_default();
-    answer.get_mut("return").map(Value::take).unwrap_or_default()
+    answer.get_mut("return").map_or_default(Value::take)
 }
 
 /// A text without control characters, which a terminal can show safely.

@@ -48,7 +48,7 @@ impl HostUsageService for Service {
         let range = (Timestamp::from_millis(from_ms), Timestamp::from_millis(until_ms));
         let history = monitor.read(subject, range, Millis(step_ms)).await;
         let history = history.map_err(|error| self.unavailable(&error.to_string()))?;
-        let machine = monitor.current().map(|current| current.machine).unwrap_or_default();
+        let machine = monitor.current().map_or_default(|current| current.machine);
         Ok(Response::new(v1::ReadUsageResponse {
             points: history.points.iter().map(point_to_wire).collect(),
             detailed_from_ms: history.detailed_from.as_millis(),

@@ -86,7 +86,7 @@ impl Received {
         // A new leader knows the key of a host only after that host has connected to it.
         for (host, end) in change.hosts.iter_mut().flatten().filter(|(_, end)| end.public_key.is_empty()) {
             let existing = self.directories.get(&uid).and_then(|directory| directory.hosts.get(host));
-            end.public_key = existing.map(|existing| existing.public_key.clone()).unwrap_or_default();
+            end.public_key = existing.map_or_default(|existing| existing.public_key.clone());
         }
         if let Some(rules) = change.rules.as_ref().filter(|_| update.is_whole) {
             self.directories.insert(uid, Arc::new(Directory::new(rules.network.clone())));

@@ -96,7 +96,7 @@ impl Isolation {
 
     fn find_disturbances(&mut self, dedicated: &ThreadSet, order: &Order) -> Vec<&'static str> {
         let root = Path::new("/");
-        let fixed = Applied::load(&self.config.run_dir).map(|applied| applied.fixed_interrupts).unwrap_or_default();
+        let fixed = Applied::load(&self.config.run_dir).map_or_default(|applied| applied.fixed_interrupts);
         let stray: BTreeSet<u32> = interrupts::arriving_on(root, dedicated).difference(&fixed).copied().collect();
         let mut has_interrupts = !stray.is_empty();
         if has_interrupts && self.has_systemd && order.includes_others && !order.host_work.overlaps(dedicated) {

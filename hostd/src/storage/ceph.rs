@@ -63,7 +63,7 @@ impl Tasks {
 impl HostStorage {
     pub(super) fn store_ceph_access(&self, probe: &PoolProbe) -> Result<()> {
         let PoolKind::Rbd(RbdPool { monitors, pool, user, secret }) = probe.pool.kind.clone() else { return Ok(()) };
-        let text = probe.secret.as_ref().map(|data| berth_text::decode_lossy(&data.0)).unwrap_or_default();
+        let text = probe.secret.as_ref().map_or_default(|data| berth_text::decode_lossy(&data.0));
         let key =
             berth_rbd::parse_key(&text, &user).map_err(|problem| failure!("the secret {} {problem}", secret.name))?;
         let stored = self.pools.ceph_connections().store(probe.pool.uid, &Access { monitors, pool, user, key });
@@ -155,7 +155,7 @@ impl HostStorage {
     }
 
     fn live_disks(&self, vm: VmUid) -> Result<Vec<LiveDisk>, BackendError> {
-        Ok(self.libvirt.live_domain(vm)?.map(|live| live.disks).unwrap_or_default())
+        Ok(self.libvirt.live_domain(vm)?.map_or_default(|live| live.disks))
     }
 
     fn is_ceph_full(&self, pool: Uid) -> bool {

@@ -91,7 +91,7 @@ impl Tasks {
         if self.jobs.borrow().get(&vm) != Some(&entry.id) {
             return Err(Wait::Vm.into());
         }
-        Ok(self.storage.libvirt.live_domain(vm)?.map(|live| live.disks).unwrap_or_default())
+        Ok(self.storage.libvirt.live_domain(vm)?.map_or_default(|live| live.disks))
     }
 
     /// Opens a disk of this host for reading: creates it if this is its first use, and verifies it if it has a checksum.

@@ -143,7 +143,7 @@ impl HostStorage {
         let _turn = lock(&writer);
         let earlier = SavedFirmware::read(disk)?;
         let has_bridges = earlier.as_ref().is_some_and(|earlier| earlier.has_bridges);
-        let previous = earlier.as_ref().map(|earlier| earlier.origin(disk)).unwrap_or_default();
+        let previous = earlier.as_ref().map_or_default(|earlier| earlier.origin(disk));
         if !replaces_foreign_copy && !self.firmware_origins(vm)?.contains(&previous) {
             // The VM has not started here since that copy was saved.
             return Ok(true);

@@ -80,7 +80,7 @@ impl Tasks {
     fn open_disks(&self) -> Result<BTreeSet<String>> {
         let (libvirt, mut open) = (&self.storage.libvirt, BTreeSet::new());
         for domain in libvirt.scan()?.iter().filter(|domain| domain.state.is_active()) {
-            let disks = libvirt.live_domain(domain.metadata.vm)?.map(|live| live.disks).unwrap_or_default();
+            let disks = libvirt.live_domain(domain.metadata.vm)?.map_or_default(|live| live.disks);
             open.extend(disks.iter().filter_map(|disk| disk_name(&disk.path)));
         }
         Ok(open)

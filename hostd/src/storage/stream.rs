@@ -100,7 +100,7 @@ impl Tasks {
                 unfilled.push((disk, backup));
             }
         }
-        let live = self.storage.libvirt.live_domain(vm)?.map(|live| live.disks).unwrap_or_default();
+        let live = self.storage.libvirt.live_domain(vm)?.map_or_default(|live| live.disks);
         let (mut done, total) = (0, disks.iter().map(|(disk, _)| disk.file.size.0).sum());
         for (location, backup) in disks {
             let path = self.storage.disk(location)?.path;

@@ -43,7 +43,7 @@ const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(10), Duration:
 /// A task that no controller has asked for during this time is forgotten, unless it is at work.
 const TASK_LIFETIME: Duration = Duration::from_secs(3600);
 /// How long the files of forgotten tasks are kept.
-const FILE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+const FILE_LIFETIME: Duration = Duration::from_hours(24);
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 /// Each takes about a kilobyte. Further ones start when their request is repeated later.
 const MAX_TASKS: usize = 50_000;

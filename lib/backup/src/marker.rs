@@ -122,7 +122,7 @@ impl Repository {
     fn claim(&self, store: &dyn Store) -> Result<(), BackupError> {
         let pool = self.writer()?;
         try_all_requests(store, pool)?;
-        let key_line = self.key.as_ref().map(|key| format!("{KEY_LINE}{}", key.id())).unwrap_or_default();
+        let key_line = self.key.as_ref().map_or_default(|key| format!("{KEY_LINE}{}", key.id()));
         store.put(MARKER, format!("{pool}{key_line}\n").into_bytes())
     }
 }

@@ -10,7 +10,6 @@ use ring::digest::{SHA256, digest};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::crypto::ring::default_provider;
 use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
@@ -63,12 +62,16 @@ impl Verifier {
     pub(crate) fn trusting(authorities: Vec<CertificateDer<'static>>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(authorities);
-        let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), default_provider().into()).build();
+        let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), berth_http::crypto_provider()).build();
         Self::new(Trust::Authorities(verifier.ok()))
     }
 
     fn new(trust: Trust) -> Self {
-        Self { trust, algorithms: default_provider().signature_verification_algorithms, rejection: OnceLock::new() }
+        Self {
+            trust,
+            algorithms: berth_http::crypto_provider().signature_verification_algorithms,
+            rejection: OnceLock::new(),
+        }
     }
 
     /// Why a handshake has failed, if this verifier has ended it.

@@ -41,7 +41,7 @@ impl Ipmi {
 
     pub(crate) async fn read(&mut self) -> Result<BmcReading, Error> {
         let machine_uuids = match self.run(&GET_GUID).await {
-            Ok(answer) => parse_guid(&answer).map(machine_uuid::from_ipmi).unwrap_or_default(),
+            Ok(answer) => parse_guid(&answer).map_or_default(machine_uuid::from_ipmi),
             // The command is optional.
             Err(Error::Ipmitool(reason)) if reason.ends_with("Invalid command") => Vec::new(),
             Err(error) => return Err(error),

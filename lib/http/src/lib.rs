@@ -28,5 +28,6 @@ pub use client::Client;
 pub use error::HttpError;
 pub use guard::AddressGuard;
 pub use response::Response;
+pub use route::crypto_provider;
 pub use settings::{HttpSettings, system_authorities};
 pub use text::{basic_authorization, printable, redacted};

@@ -153,8 +153,14 @@ impl Route {
     }
 }
 
+/// The cryptography of every connection.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but is Berth's only cryptography")]
+pub fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
 fn build_client(options: &RouteOptions) -> reqwest::Result<reqwest::Client> {
-    let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let tls = ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions");
     let tls = match &options.trust {

@@ -140,8 +140,7 @@ impl List {
             None => source.into(),
         };
         self.find(&path)?.ok_or_else(|| {
-            let cause =
-                self.unreadable_line.map(|line| format!(", and line {line} cannot be read")).unwrap_or_default();
+            let cause = self.unreadable_line.map_or_default(|line| format!(", and line {line} cannot be read"));
             refused(format!("none of its {} checksums is for {}{cause}", all.len(), quoted(file_name(&path))))
         })
     }

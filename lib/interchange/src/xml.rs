@@ -15,8 +15,7 @@ const MAX_ATTRIBUTES: usize = 128;
 /// Refuses a DTD, and with it all entities.
 pub(crate) fn parse(text: &str) -> Result<Document<'_>> {
     let invalid = |reason: String| {
-        let hint =
-            berth_text::hints::non_breaking_space_hint(text, 0).map(|hint| format!("; {hint}")).unwrap_or_default();
+        let hint = berth_text::hints::non_breaking_space_hint(text, 0).map_or_default(|hint| format!("; {hint}"));
         refused(format!("it is not valid XML: {reason:.200}{hint}"))
     };
     let (mut reader, mut depth) = (quick_xml::Reader::from_str(text), 0_usize);

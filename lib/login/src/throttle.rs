@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-const MAX_WAIT: Duration = Duration::from_secs(15 * 60);
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(24 * 3600);
+const MAX_WAIT: Duration = Duration::from_mins(15);
+const FORGOTTEN_AFTER: Duration = Duration::from_hours(24);
 const MAX_RECORDS: usize = 20_000;
 
 /// Whose attempts are counted together. The names are as the client has sent them.

@@ -20,7 +20,7 @@ use crate::endpoint::{ClientCredentials, post};
 /// polling.
 const DEFAULT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum time to wait for the user, whatever the provider specifies.
-const MAX_LOGIN_DURATION: Duration = Duration::from_secs(60 * 60);
+const MAX_LOGIN_DURATION: Duration = Duration::from_hours(1);
 
 /// Why a login failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

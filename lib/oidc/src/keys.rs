@@ -13,7 +13,7 @@ use crate::token::{ClientRegistration, IdToken, IdTokenError};
 use crate::{KeySet, ProviderError};
 
 /// How long cached keys are used, so that a key that the provider has withdrawn is soon rejected.
-const KEY_CACHE_TTL: Duration = Duration::from_secs(10 * 60);
+const KEY_CACHE_TTL: Duration = Duration::from_mins(10);
 /// Minimum interval between two reads.
 const MIN_READ_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the check of a token waits for keys: less than the five seconds that an anonymous client may stay

@@ -15,7 +15,7 @@ use crate::key::{Algorithm, KeySet};
 
 /// How long after its issue a token is accepted: the user has just logged in. A token that is found later, in a log or
 /// on a disk, is useless. Entra ID dates its tokens back by five minutes.
-const MAX_TOKEN_AGE: Duration = Duration::from_secs(10 * 60);
+const MAX_TOKEN_AGE: Duration = Duration::from_mins(10);
 /// Accepted difference between the provider's clock and this one.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 

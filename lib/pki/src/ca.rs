@@ -486,7 +486,7 @@ mod tests {
             .issue_with_epoch(
                 &identity,
                 &[],
-                Validity::for_duration(SystemTime::UNIX_EPOCH, Duration::from_secs(86_400)),
+                Validity::for_duration(SystemTime::UNIX_EPOCH, Duration::from_hours(24)),
                 9,
             )
             .unwrap();

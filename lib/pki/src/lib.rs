@@ -52,5 +52,7 @@ pub use rustls::ClientConfig;
 pub use sealing::{NONCE_LENGTH, Plaintext, SealError, SealedBytes, SealingKey, fresh_nonce};
 pub use tls::{Credentials, CredentialsError, anonymous_client_config, pinned_client_config};
 pub use token::{Token, TokenError, pin_from_text, pin_to_text};
-pub use trust::{AllowedRoles, ExpectedPeer, PeerRefusal, Revocations, Trust, TrustError, describe_ca, pin_of};
+pub use trust::{
+    AllowedRoles, ExpectedPeer, PeerRefusal, Revocations, Trust, TrustError, crypto_provider, describe_ca, pin_of,
+};
 pub use validity::{Validity, expiry_warning};

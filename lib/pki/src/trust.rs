@@ -28,7 +28,8 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::identity::{Identity, IdentityError, Role};
 
 /// The only cryptography provider. It is passed explicitly, so that no program depends on a process-wide default.
-pub(crate) fn crypto_provider() -> Arc<CryptoProvider> {
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but is Berth's only cryptography")]
+pub fn crypto_provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())).clone()
 }
@@ -103,7 +104,7 @@ impl CertificateInfo {
             |seconds: i64| SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
         let validity = parsed.validity();
         let (not_before, not_after) = (at(validity.not_before.timestamp()), at(validity.not_after.timestamp()));
-        Ok(Self { identity, epoch: epoch.map(u64::from_be_bytes).unwrap_or_default(), not_before, not_after })
+        Ok(Self { identity, epoch: epoch.map_or_default(u64::from_be_bytes), not_before, not_after })
     }
 }
 

@@ -3,9 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 /// How far before "now" a certificate becomes valid, because the clocks of a cluster may differ.
-const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
+const MAX_CLOCK_SKEW: Duration = Duration::from_mins(5);
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 
 /// Validity period of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -22,13 +22,7 @@ pub const BUILD_INFO: BuildInfo = BuildInfo {
 
 impl fmt::Display for BuildInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} ({}{})",
-            self.version,
-            self.commit.map(|commit| format!("{commit}, ")).unwrap_or_default(),
-            self.rustc
-        )
+        write!(f, "{} ({}{})", self.version, self.commit.map_or_default(|commit| format!("{commit}, ")), self.rustc)
     }
 }
 

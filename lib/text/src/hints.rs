@@ -22,7 +22,7 @@ pub fn explain_parse_error(message: &str, text: &str) -> String {
         };
         Some(format!("{found}, expected {expected}"))
     });
-    let hint = non_breaking_space_hint(text, 0).map(|hint| format!("\n{hint}")).unwrap_or_default();
+    let hint = non_breaking_space_hint(text, 0).map_or_default(|hint| format!("\n{hint}"));
     format!("{}{hint}", plain.as_deref().unwrap_or(message))
 }
 

@@ -26,7 +26,7 @@ const RESULT: &str = "result.json";
 /// Larger than any update of the slots.
 pub(crate) const MAX_BYTES: u64 = 4 << 30;
 /// How long the installation may take.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(1800);
+const INSTALL_TIMEOUT: Duration = Duration::from_mins(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time in which the daemon can tell the result before the machine goes down.
 const RESTART_DELAY: Duration = Duration::from_secs(5);

@@ -73,7 +73,7 @@ pub struct CephDiskView {
 
 impl From<v1::CephDisk> for CephDiskView {
     fn from(v1::CephDisk { uid, host, device, state, osd, size_bytes, message }: v1::CephDisk) -> Self {
-        let name = osd.map(|osd| format!("osd.{osd}")).unwrap_or_default();
+        let name = osd.map_or_default(|osd| format!("osd.{osd}"));
         Self { uid, host, device, name, state: enum_name::<v1::CephDiskState>(state), size_bytes, message }
     }
 }

@@ -58,6 +58,8 @@ pub fn exceeded_limit(error: &Error) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     fn parse(text: &str) -> Result<usize, Option<String>> {
@@ -70,6 +72,17 @@ mod tests {
         assert_eq!(parse(&format!("a:\n{}  b: c\n", "  # old\n".repeat(5000))), Ok(1));
         assert_eq!(parse(&format!("- &a {{b: c}}\n{}", "- <<: *a\n".repeat(11_000))), Ok(1));
         assert_eq!(parse(&"---\na: b\n".repeat(2000)), Ok(2000));
+    }
+
+    #[test]
+    fn null_is_an_empty_list_or_map() {
+        for null in ["", "~", "null"] {
+            let text = format!("- {null}\n");
+            let lists: Vec<Vec<String>> = serde_saphyr::from_str_with_options(&text, options()).unwrap();
+            assert_eq!(lists, [Vec::<String>::new()]);
+            let maps: Vec<BTreeMap<String, String>> = serde_saphyr::from_str_with_options(&text, options()).unwrap();
+            assert_eq!(maps, [BTreeMap::new()]);
+        }
     }
 
     #[test]

@@ -23,7 +23,7 @@ impl OtherMachine {
     /// What has happened and what to do, for people.
     pub fn describe(&self, host: &Name) -> String {
         let Self { address, boot: BootId(boot), machine_uuid, is_copy } = self;
-        let uuid = machine_uuid.as_ref().map(|uuid| format!(" with the UUID {uuid}")).unwrap_or_default();
+        let uuid = machine_uuid.as_ref().map_or_default(|uuid| format!(" with the UUID {uuid}"));
         let cause = if *is_copy {
             "Both have run at the same time, so it has a copy of the host's disk: switch it off"
         } else {

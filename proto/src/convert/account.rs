@@ -9,7 +9,7 @@ use crate::v1;
 /// A role in a project, or everywhere.
 pub fn grant_to_wire(grant: &Grant) -> v1::Grant {
     let Grant { role, project } = grant;
-    v1::Grant { role: role.to_string(), project: project.as_ref().map(ToString::to_string).unwrap_or_default() }
+    v1::Grant { role: role.to_string(), project: project.as_ref().map_or_default(ToString::to_string) }
 }
 
 /// An account with its roles.

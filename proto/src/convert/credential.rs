@@ -38,7 +38,7 @@ pub fn token_to_wire(token: &Token) -> v1::Token {
         | TokenPurpose::LoginLink { account, .. }
         | TokenPurpose::Session(WebSession { account, .. }) => (Wire::Account(account.to_string()), 0, 0),
         TokenPurpose::Join { role, name, used_by: _ } => {
-            let name = name.as_ref().map(ToString::to_string).unwrap_or_default();
+            let name = name.as_ref().map_or_default(ToString::to_string);
             (Wire::Join(identity_to_wire(*role, &name)), 0, 0)
         }
         TokenPurpose::JoinHosts { count, used_by } => {
@@ -76,7 +76,7 @@ pub fn session_to_wire(token: &Token, current: bool) -> Option<v1::WebSession> {
         account: account.to_string(),
         expires_at_ms: token.expires_at.as_millis(),
         method: method.into(),
-        api_token: api_token.as_ref().map(ToString::to_string).unwrap_or_default(),
+        api_token: api_token.as_ref().map_or_default(ToString::to_string),
         address: address.clone(),
         browser: browser.clone(),
         current,
@@ -93,11 +93,11 @@ pub fn authority_to_wire(authority: &Authority) -> v1::Authority {
     };
     v1::Authority {
         meta: Some(meta.into()),
-        certificate: issuer.as_ref().map(|issuer| issuer.certificate.clone()).unwrap_or_default(),
+        certificate: issuer.as_ref().map_or_default(|issuer| issuer.certificate.clone()),
         ended: revoked.iter().map(one).collect(),
-        former_certificate: former.as_ref().map(|former| former.certificate.clone()).unwrap_or_default(),
+        former_certificate: former.as_ref().map_or_default(|former| former.certificate.clone()),
         former_counts: former.as_ref().is_some_and(|former| former.is_trusted),
-        sealing_key: sealing.as_ref().map(|sealing| sealing.id.clone()).unwrap_or_default(),
+        sealing_key: sealing.as_ref().map_or_default(|sealing| sealing.id.clone()),
         sealing: sealing.as_ref().is_some_and(|sealing| sealing.wrapped.is_some()),
     }
 }

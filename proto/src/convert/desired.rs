@@ -169,13 +169,13 @@ impl TryFrom<v1::Present> for Present {
             restart_count,
             nics: convert_each(cards, "cards")?,
             dns: convert_required(dns, "dns").map_err(of_spec)?,
-            machine: machine.map(Into::into).unwrap_or_default(),
+            machine: machine.map_or_default(Into::into),
         };
         let desired = DesiredVm {
             placed,
             stamp: convert_required(stamp, "stamp")?,
             grace: Millis(grace_ms),
-            power: power.map(Into::into).unwrap_or_default(),
+            power: power.map_or_default(Into::into),
             plug_count,
             migration: convert_optional(migration, "migration")?,
         };

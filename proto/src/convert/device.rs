@@ -13,7 +13,7 @@ impl From<&PciDevice> for v1::PciDevice {
             kind: kind.to_string(),
             node: node.map(|NodeId(node)| node),
             iommu_group: *iommu_group,
-            physical: physical.map(|address| address.to_string()).unwrap_or_default(),
+            physical: physical.map_or_default(|address| address.to_string()),
         }
     }
 }

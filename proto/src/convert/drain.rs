@@ -36,7 +36,7 @@ impl From<PlannedEvacuation> for v1::PlannedEvacuation {
             project: project.to_string(),
             name: name.to_string(),
             evacuation: evacuation_to_wire(evacuation).into(),
-            target: target.map(|(_, name)| name.to_string()).unwrap_or_default(),
+            target: target.map_or_default(|(_, name)| name.to_string()),
             reason,
             duration_ms: duration.0,
         }
@@ -71,7 +71,7 @@ pub fn drain_to_wire<'a>(drain: &Drain, find_vm: impl Fn(VmUid) -> Option<&'a Me
         } = entry;
         let meta = find_vm(*vm);
         v1::DrainedVm {
-            project: meta.map(|meta| meta.project.to_string()).unwrap_or_default(),
+            project: meta.map_or_default(|meta| meta.project.to_string()),
             name: meta.map_or_else(|| vm.to_string(), |meta| meta.name.to_string()),
             evacuation: evacuation_to_wire(*evacuation).into(),
             attempts: *attempts,

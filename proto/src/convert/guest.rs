@@ -26,7 +26,7 @@ impl From<&Guest> for v1::Guest {
             firmware: v1::Firmware::from(*firmware).into(),
             tpm: Some(*tpm),
             seed: v1::SeedFormat::from(*seed).into(),
-            media: guest.drives().into_iter().map(|cd| cd.map(Into::into).unwrap_or_default()).collect(),
+            media: guest.drives().into_iter().map(|cd| cd.map_or_default(Into::into)).collect(),
             hardware: unless_default(hardware),
             identity: unless_default(identity),
             has_blank_disk: *has_blank_disk,
@@ -67,7 +67,7 @@ impl TryFrom<v1::Guest> for Guest {
             has_file_disks,
             shares,
             hardware: convert_optional(hardware, "hardware")?.unwrap_or_default(),
-            identity: identity.map(Into::into).unwrap_or_default(),
+            identity: identity.map_or_default(Into::into),
         };
         Ok(guest.with_drives(drives))
     }

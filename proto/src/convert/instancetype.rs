@@ -29,7 +29,7 @@ impl From<&Preference> for v1::Preference {
             tuning: Some(spec.into()),
             built_in,
             guest: Some((&spec.guest).into()),
-            protection: spec.protection.map(v1::Protection::from).unwrap_or_default().into(),
+            protection: spec.protection.map_or_default(v1::Protection::from).into(),
         }
     }
 }

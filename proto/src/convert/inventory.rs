@@ -76,10 +76,10 @@ impl TryFrom<v1::Inventory> for Inventory {
             devices,
             pool: StoragePool { capacity: Bytes(capacity_bytes), free: Bytes(free_bytes) },
             accelerator: convert_required(accelerator, "accelerator")?,
-            guests: guests.map(Into::into).unwrap_or_default(),
+            guests: guests.map_or_default(Into::into),
             versions,
             overlap,
-            machines: machines.map(Into::into).unwrap_or_default(),
+            machines: machines.map_or_default(Into::into),
             migration_address,
         })
     }

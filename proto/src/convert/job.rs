@@ -25,7 +25,7 @@ pub fn job_to_wire(job: &Job, host: Option<&Name>) -> v1::Job {
         meta: Some(meta.into()),
         description: description.clone(),
         phase: v1::JobPhase::Succeeded.into(),
-        host: host.map(Name::to_string).unwrap_or_default(),
+        host: host.map_or_default(Name::to_string),
         cancelled: *is_cancelled,
         ended_at_ms: end.as_ref().map(|(at, _)| at.as_millis()),
         ..v1::Job::default()
@@ -33,7 +33,7 @@ pub fn job_to_wire(job: &Job, host: Option<&Name>) -> v1::Job {
     if let JobAction::Import { request, .. } = action {
         let details = wire.image_import.get_or_insert_default();
         details.source = request.source.to_string();
-        details.expected_checksum = request.checksum.as_ref().map(Checksum::redacted).unwrap_or_default();
+        details.expected_checksum = request.checksum.as_ref().map_or_default(Checksum::redacted);
     }
     match end.as_ref().map(|(_, result)| result) {
         None => wire.set_phase(v1::JobPhase::Running),

@@ -49,7 +49,7 @@ pub fn migration_to_wire<'a>(migration: &Migration, host_name: impl Fn(HostUid) 
         priority: *priority,
         method: v1::MigrationMethod::from(*method).into(),
         source: label(*source),
-        target: target.as_ref().map(|target| target.host).or(*requested_host).map(label).unwrap_or_default(),
+        target: target.as_ref().map(|target| target.host).or(*requested_host).map_or_default(label),
         settings: Some(settings.into()),
         state: v1::MigrationState::from(*state).into(),
         state_since_ms: state_since.as_millis(),
@@ -73,7 +73,7 @@ impl From<MigrationForecast> for v1::MigrationForecast {
         };
         Self {
             obstacle: obstacle.unwrap_or_default(),
-            target: target.map(|(_, name)| name.to_string()).unwrap_or_default(),
+            target: target.map_or_default(|(_, name)| name.to_string()),
             hosts: hosts.into_iter().map(verdict).collect(),
             memory_bytes: memory.0,
             disk_bytes: disks.0,

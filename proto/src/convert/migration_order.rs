@@ -113,7 +113,7 @@ impl TryFrom<v1::MigrationReport> for MigrationReport {
             migration: parse_field(&migration, "migration")?,
             vm: parse_field(&vm, "vm")?,
             stage,
-            figures: figures.map(Into::into).unwrap_or_default(),
+            figures: figures.map_or_default(Into::into),
         })
     }
 }

@@ -63,7 +63,7 @@ impl From<&MigrationOverrides> for v1::MigrationOverrides {
             streams,
             compression,
             auto_converge,
-            on_stall: on_stall.map(v1::StallAction::from).unwrap_or_default().into(),
+            on_stall: on_stall.map_or_default(v1::StallAction::from).into(),
             time_per_gib_ms: time_per_gib.map(|time| time.0),
         }
     }
@@ -199,7 +199,7 @@ impl From<v1::Machine> for Machine {
         Self {
             machine_type: (!machine_type.is_empty()).then_some(machine_type),
             cpu: if is_host { CpuModel::Host } else { CpuModel::Named(cpu_model) },
-            features: features.map(Into::into).unwrap_or_default(),
+            features: features.map_or_default(Into::into),
             nested,
             edition,
         }
@@ -233,7 +233,7 @@ impl From<v1::MachineSupport> for MachineSupport {
             base_models,
             guest_features,
         } = wire;
-        let guest_features = guest_features.map(Into::into).unwrap_or_default();
+        let guest_features = guest_features.map_or_default(Into::into);
         Self { machine_types, cpu_models, host_cpu, cpu_features, can_compress, base_models, guest_features }
     }
 }

@@ -138,7 +138,7 @@ where
 
 /// The text field for a value that may be missing.
 pub fn text_or_empty(value: Option<impl fmt::Display>) -> String {
-    value.map(|value| value.to_string()).unwrap_or_default()
+    value.map_or_default(|value| value.to_string())
 }
 
 fn each_to_text(items: &[impl fmt::Display]) -> Vec<String> {

@@ -74,7 +74,7 @@ impl From<&Peer> for v1::PolicyPeer {
     fn from(peer: &Peer) -> Self {
         match peer {
             Peer::Vms { projects, vms } => {
-                let projects = projects.as_ref().map(selector_to_wire).unwrap_or_default();
+                let projects = projects.as_ref().map_or_default(selector_to_wire);
                 Self { vms: selector_to_wire(vms), projects, ..Self::default() }
             }
             Peer::Subnet { subnet, except } => {
@@ -215,7 +215,7 @@ impl From<&LoadBalancerSpec> for v1::LoadBalancerSpec {
             network: network.to_string(),
             address: Some(address.into()),
             ports: each_to_wire(ports),
-            vms: vms.as_ref().map(selector_to_wire).unwrap_or_default(),
+            vms: vms.as_ref().map_or_default(selector_to_wire),
             endpoints: each_to_text(endpoints),
             health_check: health_check.as_ref().map(Into::into),
             preserves_clients: *preserves_clients,

@@ -38,8 +38,8 @@ impl From<&NicSpec> for v1::NicSpec {
         let NicSpec { network, mac, v4, prefixes, options } = spec;
         Self {
             network: network.to_string(),
-            mac: mac.map(|mac| mac.to_string()).unwrap_or_default(),
-            v4: v4.map(address_text).unwrap_or_default(),
+            mac: mac.map_or_default(|mac| mac.to_string()),
+            v4: v4.map_or_default(address_text),
             prefixes: each_to_text(prefixes),
             options: unless_default(options),
         }
@@ -190,7 +190,7 @@ impl From<&GuestAddress> for v1::GuestAddress {
         Self {
             address: address_text(*address),
             mac: mac.to_string(),
-            network: network.as_ref().map(ToString::to_string).unwrap_or_default(),
+            network: network.as_ref().map_or_default(ToString::to_string),
             sources: sources.iter().copied().map(source_to_wire).collect(),
         }
     }

@@ -144,7 +144,7 @@ impl TryFrom<v1::Holding> for PlacedVm {
             restart_count,
             nics: convert_each(cards, "cards")?,
             dns: convert_required(dns, "dns")?,
-            machine: machine.map(Into::into).unwrap_or_default(),
+            machine: machine.map_or_default(Into::into),
         })
     }
 }

@@ -14,7 +14,7 @@ pub fn project_to_wire(project: &Project, usage: Option<&Usage>) -> v1::Project 
     v1::Project {
         meta: Some(meta.into()),
         quota: quota.iter().map(|(quantity, bound)| (named(quantity), *bound)).collect(),
-        usage: usage.map(counted).unwrap_or_default(),
+        usage: usage.map_or_default(counted),
         default_protection: v1::Protection::from(*default_protection).into(),
     }
 }

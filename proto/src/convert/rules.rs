@@ -13,7 +13,7 @@ impl From<&Rules> for v1::Rules {
         Self {
             hosts: each_to_wire(hosts),
             host_wishes: each_to_wire(preferred_hosts),
-            host_group: host_group.as_ref().map(ToString::to_string).unwrap_or_default(),
+            host_group: host_group.as_ref().map_or_default(ToString::to_string),
             tolerations: each_to_wire(tolerations),
             affinity: each_to_wire(affinity),
             spread: each_to_wire(spread),

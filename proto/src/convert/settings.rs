@@ -36,7 +36,7 @@ impl From<Silence> for v1::Silence {
 }
 
 fn secret_to_wire(secret: Option<SecretRef>) -> String {
-    secret.map(|SecretRef { project, name }| format!("{project}/{name}")).unwrap_or_default()
+    secret.map_or_default(|SecretRef { project, name }| format!("{project}/{name}"))
 }
 
 /// The error does not repeat the text, which may be the password itself.

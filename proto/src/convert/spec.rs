@@ -30,10 +30,9 @@ impl From<&VmSpec> for v1::VmSpec {
             machine,
             mobility,
         } = spec;
-        let v1::ImageRef { name, sha256, virtual_size_bytes } =
-            guest.boot_image(image).map(Into::into).unwrap_or_default();
+        let v1::ImageRef { name, sha256, virtual_size_bytes } = guest.boot_image(image).map_or_default(Into::into);
         Self {
-            instance_type: instance_type.as_ref().map(ToString::to_string).unwrap_or_default(),
+            instance_type: instance_type.as_ref().map_or_default(ToString::to_string),
             cpus: Some(*cpus),
             memory_bytes: Some(memory.0),
             performance: v1::Performance::from(*performance).into(),
@@ -47,7 +46,7 @@ impl From<&VmSpec> for v1::VmSpec {
             has_user_data: user_data.is_some(),
             image_sha256: sha256,
             image_virtual_size_bytes: virtual_size_bytes,
-            preference: preference.as_ref().map(ToString::to_string).unwrap_or_default(),
+            preference: preference.as_ref().map_or_default(ToString::to_string),
             tuning: Some(tuning.into()),
             guest: Some(guest.into()),
             devices: spec.named_devices().map(Into::into).collect(),

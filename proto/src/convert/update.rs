@@ -18,7 +18,7 @@ impl From<UpdateSpec> for v1::UpdateSettings {
             proxy: Some(proxy),
             channel: Some(channel.name().into()),
             automatic: Some(is_automatic),
-            window: Some(window.map(|window| window.to_string()).unwrap_or_default()),
+            window: Some(window.map_or_default(|window| window.to_string())),
             batch_size: Some(batch_size),
             machine_timeout_ms: Some(machine_timeout.0),
             renew_vms: Some(renews_vms),

@@ -44,7 +44,7 @@ pub fn partial_vm_to_wire(vm: &Vm) -> v1::Vm {
 /// Converts the status of this VM.
 pub fn vm_status_to_wire(vm: &Vm, status: VmStatus) -> v1::VmStatus {
     let VmStatus { phase, message, host, addresses, conditions } = status;
-    let (host, host_name) = host.map(|(uid, name)| (uid.to_string(), name.to_string())).unwrap_or_default();
+    let (host, host_name) = host.map_or_default(|(uid, name)| (uid.to_string(), name.to_string()));
     let accelerator = vm.observed.as_ref().and_then(|observed| observed.accelerator);
     v1::VmStatus {
         phase: v1::VmPhase::from(phase).into(),

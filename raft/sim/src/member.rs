@@ -152,7 +152,7 @@ impl SimulatedHost {
             disk,
             checker: checker.clone(),
             data_dir: root.join(member_name(number)),
-            initial_members: first.map(|_| members.clone()).unwrap_or_default(),
+            initial_members: first.map_or_default(|_| members.clone()),
             snapshot_policy: snapshots.clone(),
             skips_barrier: *skips_barrier,
             running_member: Mutex::new(None),

@@ -122,7 +122,7 @@ impl World {
     fn build(seed: u64, plan: &Plan, bug: Option<InjectedBug>, checker: &SharedChecker, root: &Path) -> Self {
         let sim = turmoil::Builder::new()
             .rng_seed(seed)
-            .epoch(SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000))
+            .epoch(SystemTime::UNIX_EPOCH + Duration::from_hours(500_000))
             .tick_duration(TICK)
             .min_message_latency(Duration::from_millis(plan.network_latency.start))
             .max_message_latency(Duration::from_millis(plan.network_latency.end))

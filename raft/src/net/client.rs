@@ -10,8 +10,8 @@ use futures::stream::{self, BoxStream, Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::{Instant, timeout};
@@ -84,15 +84,12 @@ impl PeerObserver {
     }
 
     /// Records the result of an append request. A member that lost data that it had acknowledged is not accepted again.
-    #[expect(clippy::result_large_err, reason = "the error is the consensus' own, and as large as that makes it")]
-    fn record_append_result(
-        &self,
-        ballot: Vote,
-        appended: AppendResult,
-    ) -> Result<StreamAppendResult<Types>, RpcError> {
+    fn record_append_result(&self, ballot: Vote, appended: AppendResult) -> Result<AppendResult, RpcError> {
         match &appended {
             Ok(Some(last)) => self.peers.record_ack(self.target, ballot, last.index),
-            Err(StreamAppendError::Conflict(at)) if self.peers.record_conflict(self.target, ballot, at.index) => {
+            Err(AppendError::Conflict { log_id: at, .. })
+                if self.peers.record_conflict(self.target, ballot, at.index) =>
+            {
                 let reason = format!("member {} has lost entry {}, which it had acknowledged", self.target, at.index);
                 return Err(RPCError::Unreachable(Unreachable::from_string(reason)));
             }
@@ -141,10 +138,10 @@ impl RaftNetworkV2<Types> for PeerClient {
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RpcError> {
+    ) -> Result<AppendResult, RpcError> {
         let mut responses = self.stream_append(stream::iter([request]), option).await?;
         match responses.next().await {
-            Some(result) => Ok(result?.into()),
+            Some(result) => result,
             None => Err(RPCError::Network(NetworkError::from_string("an append request got no response"))),
         }
     }
@@ -153,7 +150,7 @@ impl RaftNetworkV2<Types> for PeerClient {
         &mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'_, Result<BoxStream<'_, Result<StreamAppendResult<Types>, RpcError>>, RpcError>>
+    ) -> BoxFuture<'_, Result<BoxStream<'_, Result<AppendResult, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
@@ -312,7 +309,7 @@ async fn next_response(
     responses: &mut tonic::Streaming<proto::AppendResponse>,
     pending: &PendingRequests,
     observer: &PeerObserver,
-) -> Option<Result<StreamAppendResult<Types>, RpcError>> {
+) -> Option<Result<AppendResult, RpcError>> {
     loop {
         // Without pending requests there is no deadline: check again later.
         let time_limit = pending.oldest().map_or(APPEND_TIMEOUT, |sent| (sent + APPEND_TIMEOUT) - Instant::now());

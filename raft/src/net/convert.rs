@@ -1,6 +1,6 @@
 //! Converts between openraft's types and the protocol messages.
 
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
 use tonic::Status;
 
 use super::proto;
@@ -59,14 +59,14 @@ pub(super) fn append_from_wire(request: proto::AppendRequest) -> Result<AppendEn
 }
 
 /// The result of an append request.
-pub(super) type AppendResult = Result<Option<LogId>, StreamAppendError<Types>>;
+pub(super) type AppendResult = openraft::raft::AppendResult<Types>;
 
 pub(super) fn append_response_to_wire(result: &AppendResult) -> proto::AppendResponse {
     use proto::append_response::Outcome;
     let outcome = match result {
         Ok(last) => Outcome::Accepted(proto::Accepted { last: last.map(id_to_wire) }),
-        Err(StreamAppendError::Conflict(at)) => Outcome::Conflict(id_to_wire(*at)),
-        Err(StreamAppendError::HigherVote(vote)) => Outcome::Higher(ballot_to_wire(*vote)),
+        Err(AppendError::Conflict { log_id, hint: _ }) => Outcome::Conflict(id_to_wire(*log_id)),
+        Err(AppendError::HigherVote(vote)) => Outcome::Higher(ballot_to_wire(*vote)),
     };
     proto::AppendResponse { outcome: Some(outcome) }
 }
@@ -75,25 +75,30 @@ pub(super) fn append_response_from_wire(response: proto::AppendResponse) -> Resu
     use proto::append_response::Outcome;
     Ok(match response.outcome {
         Some(Outcome::Accepted(proto::Accepted { last })) => Ok(last.map(id_from_wire)),
-        Some(Outcome::Conflict(at)) => Err(StreamAppendError::Conflict(id_from_wire(at))),
-        Some(Outcome::Higher(vote)) => Err(StreamAppendError::HigherVote(ballot_from_wire(vote))),
+        Some(Outcome::Conflict(at)) => Err(AppendError::Conflict { log_id: id_from_wire(at), hint: None }),
+        Some(Outcome::Higher(vote)) => Err(AppendError::HigherVote(ballot_from_wire(vote))),
         None => return Err(Status::data_loss("the response to an append request is empty")),
     })
 }
 
 pub(super) fn vote_to_wire(request: &VoteRequest<Types>, belief: proto::Belief) -> proto::VoteRequest {
-    let VoteRequest { vote, last_log_id, leadership_transfer } = request;
+    let VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
     proto::VoteRequest {
         ballot: Some(ballot_to_wire(*vote)),
         last: last_log_id.map(id_to_wire),
-        leadership_transfer: *leadership_transfer,
+        leadership_transfer: leadership_transfer_from.is_some(),
         belief: Some(belief),
     }
 }
 
-pub(super) fn vote_from_wire(request: proto::VoteRequest) -> Result<VoteRequest<Types>, Status> {
+/// The message does not name the leader that asked for the election. It is the one of the term before, which the receiver
+/// knows if `own_vote` is for it. So a late request cannot end the lease of a newer leader.
+pub(super) fn vote_from_wire(request: proto::VoteRequest, own_vote: Vote) -> Result<VoteRequest<Types>, Status> {
     let proto::VoteRequest { ballot: vote, last, leadership_transfer, belief: _ } = request;
-    Ok(VoteRequest { vote: require_ballot(vote)?, last_log_id: last.map(id_from_wire), leadership_transfer })
+    let vote = require_ballot(vote)?;
+    let is_next_term = own_vote.leader_id().term.checked_add(1) == Some(vote.leader_id().term);
+    let leadership_transfer_from = (leadership_transfer && own_vote.is_committed() && is_next_term).then_some(own_vote);
+    Ok(VoteRequest { vote, last_log_id: last.map(id_from_wire), leadership_transfer_from })
 }
 
 pub(super) fn vote_response_to_wire(response: &VoteResponse<Types>) -> proto::VoteResponse {
@@ -221,4 +226,24 @@ pub(super) fn refusal_from_wire(refused: proto::Refused) -> Refusal {
         Wire::UnderWay => RefusalKind::ChangeInProgress,
     };
     Refusal { kind, reason: refused.reason }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transfer_ends_only_the_lease_of_the_leader_before() {
+        let leader_that_asked = |leadership_transfer, own_vote| {
+            let ballot = Some(ballot_to_wire(Vote::new(8, 2)));
+            let request = proto::VoteRequest { ballot, last: None, leadership_transfer, belief: None };
+            vote_from_wire(request, own_vote).unwrap().leadership_transfer_from
+        };
+        let leader = Vote::new_committed(7, 1);
+        assert_eq!(leader_that_asked(true, leader), Some(leader));
+        assert_eq!(leader_that_asked(false, leader), None);
+        for other in [Vote::new_committed(6, 1), Vote::new_committed(8, 3), Vote::new(7, 3)] {
+            assert_eq!(leader_that_asked(true, other), None, "{other}");
+        }
+    }
 }

@@ -5,6 +5,7 @@ use tonic::Status;
 
 use super::{convert, proto};
 use crate::store::record;
+use crate::types::Vote;
 
 /// The message types between members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +43,10 @@ pub fn roundtrip(kind: MessageKind, bytes: &[u8]) -> Result<Vec<u8>, Status> {
                 .encode_to_vec()
         }
         MessageKind::Vote => {
-            convert::vote_to_wire(&convert::vote_from_wire(decode_message(bytes)?)?, belief).encode_to_vec()
+            let request: proto::VoteRequest = decode_message(bytes)?;
+            // The receiver follows the leader of the term before.
+            let own_vote = Vote::new_committed(request.ballot.map_or(0, |ballot| ballot.term.saturating_sub(1)), 0);
+            convert::vote_to_wire(&convert::vote_from_wire(request, own_vote)?, belief).encode_to_vec()
         }
         MessageKind::VoteResponse => {
             convert::vote_response_to_wire(&convert::vote_response_from_wire(decode_message(bytes)?)?).encode_to_vec()

@@ -315,7 +315,7 @@ impl RaftService for RpcHandler {
         let peer = authenticated_peer(&request)?;
         let request = request.into_inner();
         let belief = request.belief;
-        let request = convert::vote_from_wire(request)?;
+        let request = convert::vote_from_wire(request, local.metrics().vote)?;
         authorise_candidate(&local, &peer, &request, belief.as_ref())?;
         let response = local.raft.vote(request).await.map_err(stopped_status)?;
         Ok(Response::new(convert::vote_response_to_wire(&response)))
@@ -326,7 +326,7 @@ impl RaftService for RpcHandler {
         let peer = authenticated_peer(&request)?;
         let request = request.into_inner();
         let belief = request.belief;
-        let request = convert::vote_from_wire(request)?;
+        let request = convert::vote_from_wire(request, local.metrics().vote)?;
         authorise_candidate(&local, &peer, &request, belief.as_ref())?;
         let response = local.raft.pre_vote(request).await.map_err(stopped_status)?;
         Ok(Response::new(convert::vote_response_to_wire(&response)))
@@ -364,7 +364,7 @@ impl RaftService for RpcHandler {
             SenderClaim { ballot: Some(request.from_leader()), belief: belief.as_ref(), role: SenderRole::Member };
         authorise_sender(&local, &peer, claim)?;
         let response = local.raft.handle_transfer_leader(request).await.map_err(stopped_status)?;
-        let refusal = response.err().map(|error| error.to_string()).unwrap_or_default();
+        let refusal = response.err().map_or_default(|error| error.to_string());
         Ok(Response::new(proto::TransferLeaderResponse { refusal }))
     }
 

@@ -273,7 +273,7 @@ async fn interrupted_snapshot_transfer_resumes() {
     cluster.freeze_after(id, 20_000_000);
     let before = cluster.sent_bytes(id);
     let back = cluster.start(id).await;
-    let received = || back.handle.status().snapshot_progress.map(|progress| progress.bytes).unwrap_or_default();
+    let received = || back.handle.status().snapshot_progress.map_or_default(|progress| progress.bytes);
     wait_until("a part of the snapshot", || cluster.sent_bytes(id) > before + 20_000_000 && received() > 10_000_000)
         .await;
     let reported = leader.handle.status().members.iter().find(|one| one.member.id == id).unwrap().snapshot_progress;

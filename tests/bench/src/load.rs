@@ -138,7 +138,6 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-#[expect(clippy::print_stdout, reason = "the program's result")]
 fn print(line: &str) {
     println!("{line}");
 }

@@ -108,7 +108,6 @@ fn main() -> ExitCode {
     }
 }
 
-#[expect(clippy::print_stderr, reason = "errors are printed to standard error")]
 fn complain(error: &anyhow::Error) -> ExitCode {
     eprintln!("berth-bench: {error:#}");
     ExitCode::FAILURE

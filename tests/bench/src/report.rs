@@ -89,7 +89,6 @@ impl Report {
         Self { bench, started: Instant::now(), json, metrics: Vec::new() }
     }
 
-    #[expect(clippy::print_stderr, reason = "progress goes to standard error")]
     pub(crate) fn progress(&self, text: impl fmt::Display) {
         eprintln!("[{:>5.0} s] {text}", self.started.elapsed().as_secs_f64());
     }
@@ -114,7 +113,6 @@ impl Report {
     }
 
     /// Prints all results as lines of JSON or as a table.
-    #[expect(clippy::print_stdout, reason = "the program's result")]
     pub(crate) fn print(&self) -> anyhow::Result<()> {
         for metric in &self.metrics {
             if self.json {

@@ -68,7 +68,7 @@ const EMPTY_FOR: Duration = Duration::from_secs(5);
 /// Pause before the idle cluster is measured.
 const REST: Duration = Duration::from_secs(10);
 /// Time limit for a member to read a large state.
-const CATCH_UP: Duration = Duration::from_secs(1200);
+const CATCH_UP: Duration = Duration::from_mins(20);
 /// Number of VMs created per second while the delay until hosts receive them is measured.
 const PACE: u64 = 50;
 /// One in so many hosts is in the rack that is lost: 40 of 1,000, with about 2,000 VMs.

@@ -26,7 +26,6 @@ fn epoch_of(ledger: &Ledger, number: u64) -> u64 {
     ledger.entries().get(&vm_uid(number)).map_or(0, |entry| entry.stamp().epoch.0)
 }
 
-#[expect(clippy::print_stdout, reason = "the harness listens there")]
 fn print_line(word: WriterLine) {
     println!("{word}");
 }

@@ -128,7 +128,6 @@ async fn open(dir: &Path) -> anyhow::Result<(Handle, LaneStateMachine)> {
     Ok((handle, lanes))
 }
 
-#[expect(clippy::print_stdout, reason = "the harness listens there")]
 fn print_line(word: WriterLine) {
     println!("{word}");
 }

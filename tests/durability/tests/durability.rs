@@ -1,7 +1,5 @@
 //! Checks that acknowledged data survives power failures and kills, and that the harness would detect a loss.
 
-#![expect(clippy::print_stdout, clippy::unwrap_used, reason = "tests that print what they measured")]
-
 use std::path::{Path, PathBuf};
 
 use berth_durability::{Report, TestedStore, test_kills, test_power_cuts};

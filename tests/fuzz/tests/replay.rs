@@ -1,7 +1,5 @@
 //! Replays the corpus and random variations of it in every test run.
 
-#![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
-
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};

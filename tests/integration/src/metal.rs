@@ -71,7 +71,6 @@ pub fn boot_machine_unless_inside(test: &str) -> bool {
 }
 
 /// Prints the output of a machine until it ends, and returns whether its test has passed.
-#[expect(clippy::print_stdout, reason = "the test runner shows the output of the machine")]
 pub(crate) fn passes(machine: &mut Child, name: &str) -> bool {
     let output = BufReader::new(machine.stdout.take().expect("standard output is piped"));
     let mut last = String::new();
@@ -86,7 +85,6 @@ pub(crate) fn passes(machine: &mut Child, name: &str) -> bool {
 }
 
 /// Ends a test inside the machine. It passes if the watchdog then resets the machine.
-#[expect(clippy::print_stdout, reason = "the program outside reads it")]
 pub async fn wait_for_watchdog_reset() {
     println!("{AWAITING_RESET_LINE}");
     std::future::pending::<()>().await;

@@ -29,7 +29,6 @@ pub async fn wait_until<T>(
 }
 
 /// Prints a measured duration; the test runner shows the output of passed tests.
-#[expect(clippy::print_stdout, reason = "the test runner shows the measurement")]
 pub fn print_duration(what: &str, took: Duration) {
     println!("figure: {what}: {:.2} s", took.as_secs_f64());
 }

@@ -443,7 +443,6 @@ impl World {
 }
 
 impl Drop for World {
-    #[expect(clippy::print_stderr, reason = "the test runner shows it for failed tests")]
     fn drop(&mut self) {
         if !std::thread::panicking() {
             return;

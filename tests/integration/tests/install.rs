@@ -3,8 +3,6 @@
 //! The servers are emulated, but have what real ones have: systemd, KVM, vhost-net, AppArmor, and a user for each VM. Every
 //! feature that touches libvirt, files or devices of a host has a step in one of the scripts in `server/`.
 
-#![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
-
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::process::Command;

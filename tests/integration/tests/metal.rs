@@ -1,7 +1,5 @@
 //! PCI passthrough on an emulated bare-metal host. Each test boots this host, so one test checks many things.
 
-#![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
-
 use std::fs;
 use std::path::Path;
 use std::process::Command;

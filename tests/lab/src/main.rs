@@ -1,7 +1,5 @@
 //! `berth-lab`: manages a lab from the command line.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "it prints data to stdout and progress to stderr")]
-
 use std::path::PathBuf;
 
 use anyhow::Context as _;

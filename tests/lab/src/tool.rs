@@ -71,7 +71,7 @@ fn command_error(command: &Command, output: &Output) -> Error {
 
 /// The last lines of a file; empty if it does not exist.
 pub(crate) fn tail(path: &Path, lines: usize) -> String {
-    let text = std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default();
+    let text = std::fs::read(path).map_or_default(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     let all: Vec<_> = text.lines().collect();
     all[all.len().saturating_sub(lines)..].join("\n")
 }

@@ -1,7 +1,5 @@
 //! Labs on this machine, with real namespaces, libvirtd and hugepages. Small scripts replace Berth's own daemons.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _};

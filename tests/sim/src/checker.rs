@@ -123,7 +123,6 @@ impl Checker {
     }
 
     /// Adds an event to the trace, and prints it if the run is verbose.
-    #[expect(clippy::print_stdout, reason = "showing the trace is what the option is for")]
     pub(crate) fn record_event(&mut self, description: fmt::Arguments<'_>) {
         self.events += 1;
         self.add_to_trace(self.now);

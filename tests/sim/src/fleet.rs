@@ -95,9 +95,9 @@ impl fmt::Display for Summary {
 pub fn replay_command(seed: u64, variant: Variant) -> String {
     use clap::ValueEnum;
     let bug = variant.injected_bug.and_then(|bug| bug.to_possible_value());
-    let injected_bug = bug.map(|bug| format!(" --plant {}", bug.get_name())).unwrap_or_default();
+    let injected_bug = bug.map_or_default(|bug| format!(" --plant {}", bug.get_name()));
     let scope = variant.scope.to_possible_value().filter(|_| variant.scope != Scope::default());
-    let scope = scope.map(|scope| format!(" --scope {}", scope.get_name())).unwrap_or_default();
+    let scope = scope.map_or_default(|scope| format!(" --scope {}", scope.get_name()));
     format!("./x sim replay --seed {seed}{scope}{injected_bug} -v")
 }
 

@@ -3,8 +3,6 @@
 //! `BERTH_HISTORIES_FROM` is the first seed of the new histories. `./x test` takes it from `tests/rotation.toml`.
 //! `./x soak sim` runs many thousands of new ones.
 
-#![expect(clippy::print_stdout, reason = "the counts of events are a result of the run")]
-
 use berth_sim::scale::{self, Faults, ScaleArgs};
 use berth_sim::tally::EventGroup;
 use berth_sim::{InjectedBug, Scope, Variant, fleet};

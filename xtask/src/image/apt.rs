@@ -18,7 +18,7 @@ use crate::checkout;
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
 /// Maximum age of package lists before they are updated, so that guests get security updates within a week.
-const LISTS_LAST: Duration = Duration::from_secs(7 * 24 * 3600);
+const LISTS_LAST: Duration = Duration::from_hours(7 * 24);
 
 #[derive(Debug)]
 pub(crate) struct Archive {
@@ -43,8 +43,7 @@ impl Archive {
         let targets = Command::new("apt-get")
             .args(["indextargets", "--format", "$(CREATED_BY) $(REPO_URI) $(CODENAME) $(COMPONENT)"])
             .output()
-            .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
-            .unwrap_or_default();
+            .map_or_default(|output| String::from_utf8_lossy(&output.stdout).into_owned());
         let expected = sources(release, &targets);
         let list = archive.sources_list();
         if fs::read_to_string(&list).ok().as_deref() != Some(&expected) {

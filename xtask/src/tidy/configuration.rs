@@ -87,7 +87,7 @@ fn write_table(page: &mut String, table: &Table, tables: &[Table], path: &str) -
     page.push_str("\n| setting | value | default | meaning |\n|---|---|---|---|\n");
     let mut sections = Vec::new();
     for field in &table.fields {
-        let name = field.ident.as_ref().map(ToString::to_string).unwrap_or_default();
+        let name = field.ident.as_ref().map_or_default(ToString::to_string);
         let (kind, inner) =
             value_of(&field.ty).ok_or_else(|| format!("{name}: no description for its type; add one to value_of"))?;
         if let Some(section) = tables.iter().find(|table| table.name == inner) {

@@ -120,7 +120,7 @@ impl AppliedObject {
         };
         let changes: Vec<_> = self.changes.iter().map(ToString::to_string).collect();
         let changes = if changes.is_empty() { String::new() } else { format!(" ({})", changes.join(", ")) };
-        let host = self.host.as_ref().map(|host| format!(" on {host}")).unwrap_or_default();
+        let host = self.host.as_ref().map_or_default(|host| format!(" on {host}"));
         format!("{done} {}{host}{changes}\n", self.title())
     }
 }

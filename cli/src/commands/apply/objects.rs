@@ -80,7 +80,7 @@ pub(super) async fn apply_project(
     // A cluster of release 0.2 cannot change labels, so they are sent only if they differ.
     let set_labels = if changes.is_empty() { BTreeMap::new() } else { manifest.metadata.labels };
     // Without a quota in the manifest, there is nothing to compare it with.
-    let (quota, existing) = quota.map(|quota| (quota, existing)).unwrap_or_default();
+    let (quota, existing) = quota.map_or_default(|quota| (quota, existing));
     let remove_quota: Vec<String> =
         existing.keys().filter(|resource| !quota.contains_key(*resource)).cloned().collect();
     changes.extend(differences("quota", &json!(quota), &json!(existing)));

@@ -223,8 +223,8 @@ pub(super) async fn apply_image(
         refresh: false,
         private_project: owner.unwrap_or_default(),
         keep: is_private,
-        checksum: checksum.map(|checksum| checksum.to_string()).unwrap_or_default(),
-        secret: secret.map(|secret| qualified_secret(&session.global.project, secret)).unwrap_or_default(),
+        checksum: checksum.map_or_default(|checksum| checksum.to_string()),
+        secret: secret.map_or_default(|secret| qualified_secret(&session.global.project, secret)),
     };
     if let Some(answer) = change!(session, options, &kind, image::service_client, import_image as ImportImage, request)?
     {

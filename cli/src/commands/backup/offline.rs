@@ -169,7 +169,7 @@ fn choose(mut all: Vec<(StoredView, Content)>, name: &str, volume: Option<&str>)
             .fold(failure, Failure::note));
     }
     all.pop().map(|(_, content)| content).ok_or_else(|| {
-        let volume = volume.map(|volume| format!(" with a disk {volume:?}")).unwrap_or_default();
+        let volume = volume.map_or_default(|volume| format!(" with a disk {volume:?}"));
         Failure::failed(format!("the pool has no backup {name:?}{volume}"))
             .code("BE-2002")
             .hint("'berth backup inspect' shows the existing ones")

@@ -27,7 +27,7 @@ pub(in crate::commands) async fn list_all_orphans(
             })
             .await?;
         for host in answer.hosts {
-            let name = host.meta.map(|meta| meta.name).unwrap_or_default();
+            let name = host.meta.map_or_default(|meta| meta.name);
             for orphan in host.orphans {
                 let placement = host.holdings.iter().find(|placement| placement.vm == orphan.vm);
                 found.push(OrphanOnHost {
@@ -36,8 +36,8 @@ pub(in crate::commands) async fn list_all_orphans(
                     called: orphan.called,
                     running: orphan.running,
                     adoptable: placement.is_some(),
-                    cpus: placement.map(|placement| placement.cpus).unwrap_or_default(),
-                    memory_bytes: placement.map(|placement| placement.memory_bytes).unwrap_or_default(),
+                    cpus: placement.map_or_default(|placement| placement.cpus),
+                    memory_bytes: placement.map_or_default(|placement| placement.memory_bytes),
                 });
             }
         }

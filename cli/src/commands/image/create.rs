@@ -270,7 +270,7 @@ async fn start_import(
     let (write, kind) = plain_write(request_id, format!("berth image show {name}"));
     let checksum = match file {
         Some(file) => format!("sha256:{}", file.sha256),
-        None => create.checksum.as_ref().map(ToString::to_string).unwrap_or_default(),
+        None => create.checksum.as_ref().map_or_default(ToString::to_string),
     };
     // The second name for the file of an image must not count against the quota.
     let keep = create.is_private && name == create.name;
@@ -281,11 +281,7 @@ async fn start_import(
         registry: create.registry.clone().unwrap_or_default(),
         upload_size_bytes: file.map_or(0, |file| file.size),
         checksum,
-        secret: create
-            .secret
-            .clone()
-            .map(|secret| qualified_secret(&session.global.project, secret))
-            .unwrap_or_default(),
+        secret: create.secret.clone().map_or_default(|secret| qualified_secret(&session.global.project, secret)),
         labels: create.labels.iter().cloned().collect(),
         refresh: false,
         private_project: if create.is_private { session.global.project.clone() } else { String::new() },

@@ -14,7 +14,7 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, args: Refresh) ->
     let Refresh { name, checksum, request_id, waiting } = args;
     let before = get(&mut session, &name).await?;
     let (write, kind) = plain_write(request_id.as_deref(), format!("berth image show {name}"));
-    let checksum = checksum.map(|checksum| checksum.to_string()).unwrap_or_default();
+    let checksum = checksum.map_or_default(|checksum| checksum.to_string());
     let request = v1::ImportImageRequest { write, name: name.clone(), checksum, refresh: true, ..Default::default() };
     let job = job::from_answer(send!(session, &kind, service_client, import_image, request)?)?;
     let job = job::wait::finish(&mut session, job, waiting).await?;

@@ -86,7 +86,7 @@ pub(super) async fn protection_request(
 /// The last migration of a VM; none also if the controller is too old, or the user may not read it.
 pub(super) async fn last_of(session: &mut Session<'_>, vm: &VmView) -> Result<Option<MigrationView>, Failure> {
     let found = none_if_rejected(fetch(session, &vm.metadata.project, &vm.metadata.name).await)?;
-    let migrations = found.map(|list| list.items).unwrap_or_default();
+    let migrations = found.map_or_default(|list| list.items);
     // A deleted VM may have had the same name.
     Ok(migrations.into_iter().rfind(|migration| migration.spec.vm_uid == vm.metadata.uid))
 }

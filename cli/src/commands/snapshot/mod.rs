@@ -104,8 +104,7 @@ pub(super) async fn confirm_restore(session: &mut Session<'_>, name: &str, yes: 
     if !yes && can_ask() {
         let snapshot = get(session, name).await?;
         let (title, time) = (title(&snapshot), snapshot.metadata.created_at);
-        let target =
-            snapshot.status.renamed_to.map(|name| format!(", whose VM is now called {name}")).unwrap_or_default();
+        let target = snapshot.status.renamed_to.map_or_default(|name| format!(", whose VM is now called {name}"));
         confirm(session, &format!("this restores {title}{target}; all data written since {time} is lost"), yes).await?;
     }
     Ok(())
@@ -187,7 +186,7 @@ async fn list(
     };
     if snapshots.is_empty() && session.global.output == Output::Table {
         let place = if all_projects { "any project".into() } else { format!("project {project}") };
-        let (noun, of_vm) = (noun(is_backup), vm.map(|vm| format!(" of VM {vm}")).unwrap_or_default());
+        let (noun, of_vm) = (noun(is_backup), vm.map_or_default(|vm| format!(" of VM {vm}")));
         session
             .printer
             .print_note(&format!("there are no {noun}s{of_vm} in {place}; create one with 'berth {noun} create'"));

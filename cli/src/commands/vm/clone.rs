@@ -55,6 +55,6 @@ pub(in crate::commands) async fn run(
     let wait_timeout = waiting.wait_timeout.unwrap_or(PLACEMENT_TIMEOUT);
     let waiting = WaitArgs { wait: waiting.wait, no_wait: waiting.no_wait, wait_timeout };
     let vm = require_field(wait_for_effect(&mut session, answer, creation_goal, waiting).await?, "VM")?;
-    session.print(&vm, |_| job.as_ref().map(render::job::summary).unwrap_or_default() + &status_line(&vm))?;
+    session.print(&vm, |_| job.as_ref().map_or_default(render::job::summary) + &status_line(&vm))?;
     Ok(ExitStatus::Ok)
 }

@@ -61,7 +61,7 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, delete: DeleteArg
 
 /// The disk gets its name as a volume only when the VM is gone.
 async fn describe_kept_disk(session: &mut Session<'_>, disk: &MetaView) -> String {
-    let volumes = volume::read::fetch(session, &disk.project, false).await.map(|list| list.items).unwrap_or_default();
+    let volumes = volume::read::fetch(session, &disk.project, false).await.map_or_default(|list| list.items);
     match volumes.iter().find(|volume| volume.metadata.uid == disk.uid) {
         Some(volume) => format!("; its boot disk is now the volume {}", volume.metadata.name),
         None => "; see 'berth volume list' for its boot disk".into(),

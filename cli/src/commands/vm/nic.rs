@@ -33,8 +33,8 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, verb: NicVerb) ->
                 migration::require_support(&mut session).await?;
             }
             let WriteOptions { write, request_kind } = written(&name, request_id.as_deref());
-            let mac = mac.map(|mac| mac.to_string()).unwrap_or_default();
-            let v4 = ip.map(|ip| ip.to_string()).unwrap_or_default();
+            let mac = mac.map_or_default(|mac| mac.to_string());
+            let v4 = ip.map_or_default(|ip| ip.to_string());
             let nic = Some(v1::NicSpec { network: network.to_string(), mac, v4, prefixes, options });
             let request = v1::AttachNicRequest { write: Some(write), project, name, nic };
             let call = session.client.call(&request_kind, request, |channel, request| async move {

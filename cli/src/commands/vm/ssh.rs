@@ -68,7 +68,7 @@ impl SshTarget<'_> {
     fn options(&self) -> Result<Vec<String>, Failure> {
         let Self { program_path: own, known_hosts, name, uid, port, timeout } = self;
         let own = escape_path(own)?.replace('\'', r"'\''");
-        let timeout = timeout.map(|timeout| format!(" --timeout {}ms", timeout.as_millis())).unwrap_or_default();
+        let timeout = timeout.map_or_default(|timeout| format!(" --timeout {}ms", timeout.as_millis()));
         let options = [
             format!("ProxyCommand='{own}' --quiet{timeout} vm port-forward {name} --expected-uid {uid} --stdio {port}"),
             format!("UserKnownHostsFile=\"{}\"", escape_path(known_hosts)?),

@@ -270,7 +270,7 @@ async fn send_update(
         let relabelled = label::change_labels(session, label).await;
         vm = relabelled.map_err(|failure| failure.note("everything but the labels was changed"))?;
     }
-    let mut resets = before.map(|before| unnamed_changes(&requested, &before.spec, &vm.spec)).unwrap_or_default();
+    let mut resets = before.map_or_default(|before| unnamed_changes(&requested, &before.spec, &vm.spec));
     resets.retain(|reset| !(keeps_hardware && reset.starts_with("guest.hardware")));
     if !resets.is_empty() {
         session.printer.print_warning(&format!("settings that you did not name were reset: {}", resets.join(", ")));

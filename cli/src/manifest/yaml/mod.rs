@@ -63,7 +63,7 @@ fn to_yaml_error(Source { name, lines_before }: Source<'_>, text: &str, error: &
     // An outline has no limits, and costs more than the parser has spared.
     let outline = Outline::new(if berth_yaml::exceeded_limit(error).is_some() { "" } else { text });
     let Problem { field, text: what, hint } = Problem::new(error, &outline, position.unwrap_or_default());
-    let place = position.map(|(line, column)| format!(":{}:{column}", line + lines_before as u64)).unwrap_or_default();
+    let place = position.map_or_default(|(line, column)| format!(":{}:{column}", line + lines_before as u64));
     let field = if field.is_empty() { field } else { format!("{field}: ") };
     // Such a space looks right, and causes all kinds of errors.
     let space_hint = non_breaking_space_hint(text, lines_before);

@@ -21,9 +21,9 @@ impl Problem {
             Error::SerdeUnknownVariant { .. } | Error::Message { .. } => outline.last_up_to(position),
             _ => outline.value_at(position),
         };
-        let field = value.map(Node::field).unwrap_or_default();
+        let field = value.map_or_default(Node::field);
         // Errors about the keys of a map have the position of one of them.
-        let map = outline.last_up_to(position).map(|node| node.path.clone()).unwrap_or_default();
+        let map = outline.last_up_to(position).map_or_default(|node| node.path.clone());
         let wrong_value = |text: &str| Self { field: field.clone(), text: text.into(), hint: hints::example(&field) };
         let with_hint = |text: &str, hint: &str| Self { hint: Some(hint.into()), ..wrong_value(text) };
         if let Some(limit) = berth_yaml::exceeded_limit(error) {

@@ -197,7 +197,7 @@ fn parse_schedule(
         return Err(Rejection::ProjectNotFound { name }.into());
     }
     let time_zone = if time_zone.is_empty() {
-        replaced.map(|schedule| schedule.time_zone.clone()).unwrap_or_default()
+        replaced.map_or_default(|schedule| schedule.time_zone.clone())
     } else {
         time_zone.parse().map_err(invalid)?
     };

@@ -60,7 +60,7 @@ pub fn update_failover(view: &Cluster, target: &Target, request: UpdateFailover)
         },
     };
     // The command contains all settings, so it must not undo a change that was made meanwhile.
-    let read_at = meta.map(|meta| meta.revision).unwrap_or_default();
+    let read_at = meta.map_or_default(|meta| meta.revision);
     let expect = Precondition { revision: Some(target.expected_revision.map_or(read_at, Revision)) };
     Ok(FailoverCommand::Configure { settings, expect }.into())
 }

@@ -52,9 +52,7 @@ pub(super) fn choose(
         project: meta.project.to_string(),
         name: meta.name.to_string(),
         labels: [(CLUSTER_NAME_LABEL.to_owned(), meta.name.to_string())].into(),
-        ipv4_subnet: parse_subnet("node_subnet", &request.node_subnet)?
-            .map(|subnet| subnet.to_string())
-            .unwrap_or_default(),
+        ipv4_subnet: parse_subnet("node_subnet", &request.node_subnet)?.map_or_default(|subnet| subnet.to_string()),
         ..CreateNetwork::default()
     };
     let mut network =

@@ -60,7 +60,7 @@ impl FileSealer<'_> {
     }
 
     pub(super) fn kubeadm(&mut self, request: Option<&KubeadmRequest>) -> Result<KubeadmSettings, Error> {
-        let current = self.current.map(|current| current.kubeadm.clone()).unwrap_or_default();
+        let current = self.current.map_or_default(|current| current.kubeadm.clone());
         let Some(KubeadmRequest { api_names, flags, files }) = request else { return Ok(current) };
         check_length("kubeadm.api_names", api_names.len(), MAX_LIST_LENGTH)?;
         let api_names: Vec<_> = api_names.iter().map(|name| api_name(name)).collect::<Result<_, _>>()?;

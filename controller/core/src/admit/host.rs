@@ -222,7 +222,7 @@ pub fn remove_host(view: &Cluster, target: &HostTarget, never_returns: bool) -> 
     let host = find_host(view, target)?;
     let lost = if never_returns || host.liveness == Liveness::Alive { Vec::new() } else { view.last_copies_on(host) };
     if !lost.is_empty() {
-        let obstacle = view.obstacle_to_removal(host, false).map(|obstacle| obstacle + "; ").unwrap_or_default();
+        let obstacle = view.obstacle_to_removal(host, false).map_or_default(|obstacle| obstacle + "; ");
         let more = match lost.len().saturating_sub(MAX_NAMED_LOSSES) {
             0 => String::new(),
             count => format!(", and {count} more"),

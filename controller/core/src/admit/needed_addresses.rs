@@ -97,7 +97,7 @@ mod tests {
     /// The message of the rejection with a controller at this address; empty if there is none.
     fn refusal(world: &World, controller: &str, body: Body) -> String {
         let checked = keep_needed_addresses(&world.cluster, &[controller.parse().unwrap()], body);
-        checked.err().map(|error| error.message).unwrap_or_default()
+        checked.err().map_or_default(|error| error.message)
     }
 
     fn pool_of(range: &str) -> NetworkObjectSpec {

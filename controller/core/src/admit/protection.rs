@@ -41,7 +41,7 @@ impl Choice {
         if let Some(protection) = request {
             return Self { protection, origin: Origin::Request };
         }
-        let default = || view.projects.get(project).map(|project| project.default_protection).unwrap_or_default();
+        let default = || view.projects.get(project).map_or_default(|project| project.default_protection);
         Self::of_preference(view, preference).unwrap_or_else(|| Self::inherited(default()))
     }
 

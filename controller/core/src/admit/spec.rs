@@ -104,7 +104,7 @@ pub(super) fn merge_tuning(
     overrides: &PreferenceSpec,
 ) -> Result<Tuning, Error> {
     let base = Tuning::of(performance);
-    let preferred = preference.map(|(_, spec)| *spec).unwrap_or_default();
+    let preferred = preference.map_or_default(|(_, spec)| *spec);
     let requested = Tuning {
         pages: overrides.pages.or(preferred.pages).unwrap_or(base.pages),
         smt: overrides.smt.or(preferred.smt).unwrap_or(base.smt),
@@ -167,7 +167,7 @@ pub(super) fn merge_guest_settings(
     media: &[String],
 ) -> Result<Guest, Error> {
     let drives = resolve_drives(view, project, media)?;
-    let preferred = preference.map(|(_, spec)| spec.guest).unwrap_or_default();
+    let preferred = preference.map_or_default(|(_, spec)| spec.guest);
     let guest = overrides.guest.or(preferred).resolve(Vec::new()).with_drives(drives);
     let refuse = |reason: &str, hint: &str| Err(Error::invalid("BE-1045", reason).hint(hint));
     match (guest.system, guest.seed) {

@@ -208,7 +208,7 @@ impl VmIndex {
             self.texts.remove(number, old_text);
             self.texts.insert(number, new_text);
         }
-        let [old_facets, new_facets] = [&old, &new].map(|row| row.as_ref().map(Row::facets).unwrap_or_default());
+        let [old_facets, new_facets] = [&old, &new].map(|row| row.as_ref().map_or_default(Row::facets));
         for facet in old_facets.iter().filter(|facet| !new_facets.contains(facet)) {
             // Two NICs may be in the same network.
             let Some(members) = self.facets.get_mut(facet) else { continue };

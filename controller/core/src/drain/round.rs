@@ -190,9 +190,9 @@ impl<'a> Round<'a> {
                 }
                 Some(Evacuation::TellOwner) if may_disturb && has_waited_for_owners => {
                     let obstacle = self.begin_evacuation(host, entry, vm, &mut free_turns).err();
-                    obstacle
-                        .map(|reason| format!("its owner has not answered, and it is not migrated: {reason}"))
-                        .unwrap_or_default()
+                    obstacle.map_or_default(|reason| {
+                        format!("its owner has not answered, and it is not migrated: {reason}")
+                    })
                 }
                 Some(evacuation) => self.watch_evacuation(host, entry, vm, evacuation),
                 None if starting.contains(&entry.vm) => "it is starting".into(),

@@ -120,7 +120,7 @@ pub fn affected_vms<'a>(view: &'a Cluster, change: &ObjectVersions) -> Vec<&'a A
     let mut vms: Vec<_> = match change {
         ObjectVersions::ClusterMobility { before, after } => {
             let switches = |settings: Option<&ClusterMobility>| {
-                settings.map(|settings| (settings.failover.mode, settings.suspended_until)).unwrap_or_default()
+                settings.map_or_default(|settings| (settings.failover.mode, settings.suspended_until))
             };
             if switches(before.as_deref()) == switches(after.as_deref()) {
                 return Vec::new();

@@ -50,7 +50,7 @@ pub fn figures(view: &Cluster) -> Option<ReserveFigures> {
 /// Refuses a VM that would get this spec by using the reserve. `before` is the spec of one that exists.
 pub(crate) fn check(view: &Cluster, name: &Name, before: Option<&VmSpec>, spec: &VmSpec) -> Result<(), Error> {
     let Some(Balance { reserved, free, sizing }) = Balance::of(view) else { return Ok(()) };
-    let needed = sizing.demand(spec).minus(before.map(|before| sizing.demand(before)).unwrap_or_default());
+    let needed = sizing.demand(spec).minus(before.map_or_default(|before| sizing.demand(before)));
     let beyond = free.minus(reserved);
     let is_short = |resource: &Resource| reserved.get(*resource) > 0 && needed.get(*resource) > beyond.get(*resource);
     let Some(resource) = Resource::ALL.into_iter().find(is_short) else { return Ok(()) };

@@ -15,7 +15,7 @@ pub fn terms(view: &Cluster, vm: &Vm, proof: FenceProof) -> Vec<WorstCaseTerm> {
     let (settings, host) = (view.failover_settings(), vm.assignment.as_ref().map(|assignment| assignment.host));
     // Until it confirms a shorter lease, a keeper may use the earlier one.
     let guard = host.and_then(|host| view.hosts.get(&host)?.failover.guard.as_ref());
-    let lease = settings.lease.max(guard.map(|guard| guard.longest_lease).unwrap_or_default());
+    let lease = settings.lease.max(guard.map_or_default(|guard| guard.longest_lease));
     let mut terms = FailoverTimes { lease }.worst_case(proof, settings.bmc_wait());
     let Some(host) = host else { return terms };
     let witnesses = guard.into_iter().flat_map(|guard| &guard.slots).filter_map(|slot| view.pool(&slot.pool));

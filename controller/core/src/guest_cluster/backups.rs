@@ -80,7 +80,7 @@ impl Plan<'_> {
         let (facts @ Facts { cluster, findings, .. }, backups) = (self.facts, &mut self.observed.backups);
         if let Some(Outcome { attempt, result, .. }) = &findings.backup {
             backups.answered = attempt.requests;
-            backups.problem = result.as_ref().err().map(|problem| clause(problem)).unwrap_or_default();
+            backups.problem = result.as_ref().err().map_or_default(|problem| clause(problem));
             if let Some(backup) = result.as_ref().ok().filter(|backup| backups.last.as_ref() != Some(backup)) {
                 backups.last = Some(backup.clone());
                 backups.before_image = attempt.image.clone().or_else(|| backups.before_image.take());

@@ -267,7 +267,7 @@ impl Round<'_, '_> {
                 Ok(()) => obstacle.filter(|_| !bodies.is_empty()),
             };
         }
-        plan.observed.obstacle = obstacle.as_ref().map(|(_, reason)| clause(reason)).unwrap_or_default();
+        plan.observed.obstacle = obstacle.as_ref().map_or_default(|(_, reason)| clause(reason));
         let Plan { nodes, observed, .. } = plan;
         if (&nodes, &observed) != (&cluster.nodes, &cluster.observed) {
             let (project, name, expect) = key_of(cluster);
@@ -464,7 +464,7 @@ impl Round<'_, '_> {
         let order = BackupOrder {
             pool: spec.pool.clone(),
             saved_at: facts.wall_clock,
-            version: oldest.map(|(_, version)| version.clone()).unwrap_or_default(),
+            version: oldest.map_or_default(|(_, version)| version.clone()),
             is_before_upgrade: attempt.image.is_some(),
             retention: self.step.is_time_settled().then_some(spec.retention),
         };
@@ -488,7 +488,7 @@ impl Round<'_, '_> {
         } else {
             let is_fresh = self.own.surveyed.is_some_and(|(at, is_last)| is_last && elapsed(at, now) <= FRESH_SURVEY);
             let facts = Facts { view, cluster, findings, now, wall_clock: self.step.services.wall_clock() };
-            let Some(task) = next_task(facts, Some(&*addons_key).filter(|_| !self.own.is_applying), is_fresh) else {
+            let Some(task) = next_task(facts, (!self.own.is_applying).then_some(&*addons_key), is_fresh) else {
                 return;
             };
             Some(task)

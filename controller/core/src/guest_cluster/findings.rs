@@ -310,7 +310,7 @@ impl NodeFindings {
         let before = self.console.take();
         let has_own_step = result.as_ref().is_ok_and(|console| !console.step.is_empty());
         let mut console = result.unwrap_or_else(|reason| {
-            let known = before.as_ref().map(|before| before.console.clone()).unwrap_or_default();
+            let known = before.as_ref().map_or_default(|before| before.console.clone());
             NodeConsole { tail: format!("the console cannot be read: {reason}"), ..known }
         });
         // A console keeps only its last lines.

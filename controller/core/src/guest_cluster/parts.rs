@@ -228,7 +228,7 @@ pub(crate) fn vm_request(view: &Cluster, cluster: &GuestCluster, node: &GuestNod
         image: node.image.to_string(),
         disk_size: Some(template.disk_size.max(image_size.unwrap_or(template.disk_size)).0),
         boot_disk: BootDiskRequest {
-            storage_class: template.storage_class.as_ref().map(Name::to_string).unwrap_or_default(),
+            storage_class: template.storage_class.as_ref().map_or_default(Name::to_string),
             ..BootDiskRequest::default()
         },
         ..CreateVm::default()

@@ -74,8 +74,7 @@ impl Plan<'_> {
             key.clone_into(&mut observed.addons_applied_with);
         }
         if observed.addons_applied_with.is_empty() {
-            observed.addons_wait_for =
-                findings.error_of(&Task::ApplyAddons).map(|error| clause(error)).unwrap_or_default();
+            observed.addons_wait_for = findings.error_of(&Task::ApplyAddons).map_or_default(|error| clause(error));
         } else if let Some(survey) = findings.survey() {
             let refusal = findings.error_of(&Task::ApplyAddons).filter(|_| survey.are_addons_outdated);
             observed.addons_wait_for = clause(&refusal.cloned().unwrap_or_else(|| survey.unready_addons.join("; ")));
@@ -94,7 +93,7 @@ fn describe_node(facts: Facts<'_>, node: &mut GuestNode, has_api: bool) {
         node.console.clear();
     } else if let Some(reading) = reading {
         node.has_failed = reading.console.failure.is_some();
-        node.console = reading.shown.as_ref().map(|(_, tail)| tail.clone()).unwrap_or_default();
+        node.console = reading.shown.as_ref().map_or_default(|(_, tail)| tail.clone());
     }
     let unready = |survey: &super::port::Survey| match found {
         None => "the API server has no Node for it".to_owned(),

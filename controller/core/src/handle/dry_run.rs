@@ -148,8 +148,7 @@ impl DryRun {
         for pool in view.pools().filter(|pool| before.pool(&pool.meta.name).is_none()) {
             unchecked.push(format!("whether hosts can use pool {}, and its space", pool.meta.name));
             for host in view.hosts.values().filter(|host| view.runs_tasks(host)) {
-                let mut pools =
-                    view.storage.pools_on_hosts.get(&host.uid()).map(|stored| stored.to_vec()).unwrap_or_default();
+                let mut pools = view.storage.pools_on_hosts.get(&host.uid()).map_or_default(|stored| stored.to_vec());
                 pools.push((pool.meta.uid, assumed_pool(pool)));
                 commands.push(StorageCommand::NotePools { host: host.uid(), pools }.into());
             }

@@ -79,7 +79,7 @@ impl Control {
         let mut chosen = Vec::new();
         for &backup in backups {
             let original = backup.backup_ids().next().and_then(|id| originals.remove(&id)).unwrap_or_default();
-            let labels = original.vm.as_ref().map(|vm| vm.object.labels.clone()).unwrap_or_default();
+            let labels = original.vm.as_ref().map_or_default(|vm| vm.object.labels.clone());
             if selector.matches(&labels) {
                 let order = StartOrder::of(&labels).ok().flatten();
                 chosen.push((
@@ -132,7 +132,7 @@ impl Control {
             Some((_, PlacementResult::Refused(refused))) => {
                 let writer = &after.hosts[&host].meta.name;
                 let best = refused.refusals.iter().min_by_key(|(name, _)| name != writer);
-                let example = best.map(|(name, refusal)| format!("; {name}: {refusal}")).unwrap_or_default();
+                let example = best.map_or_default(|(name, refusal)| format!("; {name}: {refusal}"));
                 return Err(Rejection::StorageRefused { reason: format!("no host can run it{example}") }.into());
             }
         };

@@ -20,7 +20,7 @@ impl Control {
         change: &SettingsChange,
     ) -> Result<Answer, Error> {
         self.propose_update(caller, target, RIGHT_TO_UPDATE, |view| {
-            let read = view.updates.settings.as_ref().map(|settings| settings.meta.revision).unwrap_or_default();
+            let read = view.updates.settings.as_ref().map_or_default(|settings| settings.meta.revision);
             let expect = Precondition { revision: Some(target.expected_revision.map_or(read, Revision)) };
             Ok(UpdateCommand::Configure { spec: change.applied_to(&view.updates.spec())?, expect }.into())
         })

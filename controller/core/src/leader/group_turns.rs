@@ -148,5 +148,5 @@ pub(super) fn choose_host<'a>(view: &'a Cluster, pool: &Pool, failures: usize) -
     let mut hosts: Vec<&Host> =
         view.hosts.values().map(AsRef::as_ref).filter(|host| view.can_take_turn(pool, host)).collect();
     hosts.sort_by_key(|host| host.spec.cordoned);
-    Some(hosts[failures.checked_rem(hosts.len())?]).filter(|_| !are_disks_withheld(view, pool))
+    (!are_disks_withheld(view, pool)).then_some(hosts[failures.checked_rem(hosts.len())?])
 }

@@ -59,7 +59,7 @@ impl Duty for StateBackups {
                 continue;
             }
             let Some(host) = host_after(view, pool, failures) else { continue };
-            let cluster = view.info.map(|info| info.id.to_string()).unwrap_or_default();
+            let cluster = view.info.map_or_default(|info| info.id.to_string());
             match StateFile::new(view.clone(), format!("schedule {name}"), now) {
                 Ok(file) => {
                     let (pool, schedule, series) = (pool.clone(), name.clone(), format!("{cluster}-{name}"));

@@ -166,7 +166,7 @@ impl Compiler<'_> {
 
     fn selects_project(&self, selector: Option<&Selector>, project: &Name) -> bool {
         let Some(selector) = selector else { return *project == self.network.meta.project };
-        let mut labels = self.view.projects.get(project).map(|found| found.meta.labels.clone()).unwrap_or_default();
+        let mut labels = self.view.projects.get(project).map_or_default(|found| found.meta.labels.clone());
         labels.insert(PROJECT_NAME_LABEL.into(), project.to_string());
         selector.matches(&labels)
     }

@@ -39,7 +39,7 @@ impl<'a> NeededAddresses<'a> {
     /// The most important one in a range, as text that begins with the address.
     pub fn find_in(&self, range: AddressRange) -> Option<String> {
         let (address, (role, reporter)) = self.0.range(range.first..=range.last).min_by_key(|(_, (role, _))| *role)?;
-        let source = reporter.map(|host| format!(" (reported by host {host})")).unwrap_or_default();
+        let source = reporter.map_or_default(|host| format!(" (reported by host {host})"));
         Some(format!("{}{source}", NeededAddress { role: *role, address: *address }))
     }
 

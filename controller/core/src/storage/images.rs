@@ -61,7 +61,7 @@ impl MissingImages {
         };
         let mut missing = BTreeSet::new();
         self.waiting.retain(|uid| {
-            let images = view.vms.get(uid).map(|vm| missing_for(vm)).unwrap_or_default();
+            let images = view.vms.get(uid).map_or_default(|vm| missing_for(vm));
             missing.extend(&images);
             !images.is_empty()
         });

@@ -133,7 +133,7 @@ impl<'a> Findings<'a> {
         // With the targets of jobs that have failed, which may be complete.
         let of_jobs = view.storage.jobs.values().flat_map(|job| job.files()).map(|file| file.id);
         let known: BTreeSet<Uid> = view.all_files().map(|file| file.id).chain(of_jobs).collect();
-        let incarnation = view.info.map(|info| info.incarnation).unwrap_or_default();
+        let incarnation = view.info.map_or_default(|info| info.incarnation);
         let mut by_volume: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (host, disk) in all() {
             let is_unknown = disk.provenance.is_none() || !known.contains(&disk.id);

@@ -71,7 +71,7 @@ pub fn plan(view: &Cluster, survey: &Survey, target: &RolloutTarget) -> Result<R
     }
     machines.retain(|machine| release.is_none_or(|release| !has_reached(&machine.previous_version, &release.version)));
     let (mut machines, left_out): (Vec<_>, Vec<_>) = machines.into_iter().partition(|one| one.obstacle.is_empty());
-    let version = release.map(|release| release.version.clone()).unwrap_or_default();
+    let version = release.map_or_default(|release| release.version.clone());
     if machines.is_empty() {
         return Err(refused(match left_out.first() {
             Some(first) => format!("no machine can be updated; {}: {}", first.name, first.obstacle),

@@ -49,7 +49,7 @@ impl Fields {
         if old == Some(new) {
             return fields;
         }
-        let (old_parts, new_parts) = (old.map(|old| parts(schema, old)).unwrap_or_default(), parts(schema, new));
+        let (old_parts, new_parts) = (old.map_or_default(|old| parts(schema, old)), parts(schema, new));
         // An object that has only lost members is not a new value.
         fields.is_member = new_parts.is_empty() && (old_parts.is_empty() || !new.is_blank());
         for (step, (schema, part)) in new_parts {
@@ -114,7 +114,7 @@ impl Fields {
             if owned.is_none() && child.is_member && (key.is_some() || child.children.is_empty() && !part.is_object()) {
                 return false;
             }
-            let identity = key.map(|keys| key_members(keys, part)).unwrap_or_default();
+            let identity = key.map_or_default(|keys| key_members(keys, part));
             child.prune(schema, part, owned.unwrap_or(&empty));
             if let Some(members) = part.as_object_mut() {
                 members.extend(identity.entries().map(|(key, value)| (key.clone(), value.clone())));

@@ -295,7 +295,7 @@ fn empty_namespace(draft: &mut Draft, namespace: &KubeObject) -> Step {
     // Two resources may have one kind.
     let kinds = kinds.collect::<std::collections::BTreeSet<_>>().into_iter();
     let is_deletable = |stored: &&KubeObject| {
-        let object = || Body::open(draft.seal(), stored).map(|body| body.object).unwrap_or_default();
+        let object = || Body::open(draft.seal(), stored).map_or_default(|body| body.object);
         !stored.meta.is_deleting()
             && !Key::of_stored(stored).source(&view).is_some_and(|source| is_protected(&source, &object()))
     };

@@ -233,7 +233,7 @@ fn interfaces(spec: &Value, vm: &Vm, status: &VmStatus) -> Value {
         json!({
             "name": named.map_or_else(|| default_interface_name(index), str::to_owned),
             "mac": nic.address.mac.to_string(),
-            "ipAddress": addresses.clone().next().map(|first| first.address.to_string()).unwrap_or_default(),
+            "ipAddress": addresses.clone().next().map_or_default(|first| first.address.to_string()),
             "ipAddresses": addresses.map(|candidate| candidate.address.to_string()).collect::<Value>(),
             "infoSource": "domain",
         })

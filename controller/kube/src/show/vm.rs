@@ -78,7 +78,7 @@ pub(super) fn virtual_machine(source: &VmSource, seal: &dyn Seal) -> Option<Valu
         "observedGeneration": object["metadata"]["generation"],
         "conditions": conditions,
     });
-    status.set("runStrategy", run_strategy(&object["spec"]).map(|run| run.to_string()).unwrap_or_default());
+    status.set("runStrategy", run_strategy(&object["spec"]).map_or_default(|run| run.to_string()));
     status.set("instancetypeRef", object["spec"]["instancetype"].clone());
     status.set("preferenceRef", object["spec"]["preference"].clone());
     if instance::uid(source).is_some() {

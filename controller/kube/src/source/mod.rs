@@ -275,7 +275,7 @@ impl Key {
                 // An orphan that was adopted may have the name of a VM that waits.
                 let vm = vm.filter(|vm| stored.as_ref().is_none_or(|stored| stored.meta.uid == vm.meta.uid)).cloned();
                 let host = vm.as_ref().and_then(|vm| view.hosts.get(&vm.assignment.as_ref()?.host)).cloned();
-                let moves = vm.as_ref().map(|vm| Moves::of(view, vm)).unwrap_or_default();
+                let moves = vm.as_ref().map_or_default(|vm| Moves::of(view, vm));
                 let detaching = vm.iter().flat_map(|vm| &vm.detaching).filter_map(|device| device.key().volume());
                 let detaching_volumes =
                     detaching.filter_map(|uid| Some(view.volumes.get(&uid)?.meta.name.clone())).collect();
@@ -423,7 +423,7 @@ impl Source {
     pub(crate) fn write_revision(&self) -> Revision {
         match self {
             // Only hosts and the leader change a migration, and watchers do not hear of its figures.
-            Self::Migration(source) => source.stored.as_ref().map(|stored| stored.meta.revision).unwrap_or_default(),
+            Self::Migration(source) => source.stored.as_ref().map_or_default(|stored| stored.meta.revision),
             // What hosts report about a load balancer or a policy is in no field that a client writes.
             Self::NetworkObject(source) => source.stored.meta.revision,
             _ => self.metas().map(|meta| meta.revision).max().unwrap_or_default(),

@@ -141,7 +141,7 @@ pub(super) fn authorise(
     let (view, project, writer, vm) = (draft.view(), &stored.meta.project, change.actor, native_vm(change));
     let forbidden = |reason: &str| Status::forbidden(change.target.resource, &stored.name, reason);
     let previous = change.current.and_then(|current| current.source.stored(change.target.resource));
-    let open_before = previous.map(|previous| open_actions(draft, previous, old, vm)).unwrap_or_default();
+    let open_before = previous.map_or_default(|previous| open_actions(draft, previous, old, vm));
     let (inherited, mut own): (Vec<_>, Vec<_>) =
         open_actions(draft, stored, new, vm).into_iter().partition(|action| open_before.contains(action));
     if stored.kind == KubeKind::VirtualMachine {
@@ -189,7 +189,7 @@ fn open_actions(draft: &Draft, stored: &KubeObject, object: &Value, vm: Option<&
         KubeKind::PersistentVolumeClaim => volume::claim(spec, "spec"),
         _ => return Vec::new(),
     };
-    request.map(|request| volume_actions(project, &stored.name, request.content)).unwrap_or_default()
+    request.map_or_default(|request| volume_actions(project, &stored.name, request.content))
 }
 
 /// What the writer of a VM asks for, although it is not new among the open actions.

@@ -35,7 +35,7 @@ fn annotation(object: &Value) -> &Value {
 fn condition(object: &Value, kind: &str) -> String {
     let conditions = object["status"]["conditions"].as_array().unwrap();
     let found = conditions.iter().find(|condition| condition["type"] == kind);
-    found.map(|found| format!("{} {}", found["status"], found["reason"]).replace('"', "")).unwrap_or_default()
+    found.map_or_default(|found| format!("{} {}", found["status"], found["reason"]).replace('"', ""))
 }
 
 impl Test {

@@ -71,7 +71,7 @@ impl Test {
 
     fn cd_names(&self) -> Vec<String> {
         let guest = self.only_vm().spec.guest;
-        guest.drives().into_iter().map(|cd| cd.map(|image| image.name.to_string()).unwrap_or_default()).collect()
+        guest.drives().into_iter().map(|cd| cd.map_or_default(|image| image.name.to_string())).collect()
     }
 }
 

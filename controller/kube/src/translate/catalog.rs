@@ -76,8 +76,7 @@ pub(crate) fn expand(
         .filter(|_| !vm_spec[INSTANCETYPE].is_null() || !vm_spec[PREFERENCE].is_null())
         .and_then(|vm| view.kube.find(KubeKind::VirtualMachine, project, vm.meta.name.as_str()))
         .and_then(|stored| Body::open(seal, stored).ok())
-        .map(|body| body.copies)
-        .unwrap_or_default();
+        .map_or_default(|body| body.copies);
     let mut catalog = Catalog::default();
     let mut find = |field: &'static str, resources| -> Result<(Value, Option<String>)> {
         let matcher = &vm_spec[field];

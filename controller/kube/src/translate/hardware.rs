@@ -56,7 +56,7 @@ pub(super) fn set_hardware(
             .as_str()
             .filter(|zone| !zone.is_empty() && view.has_machine_details())
             .map(str::to_owned),
-        boot_limits: existing.map(|vm| vm.spec.guest.hardware.boot_limits).unwrap_or_default(),
+        boot_limits: existing.map_or_default(|vm| vm.spec.guest.hardware.boot_limits),
         write_through: view.has_machine_details()
             && devices["disks"].items().iter().any(|disk| disk["cache"] == "writethrough"),
     };

@@ -200,7 +200,7 @@ fn external_address(service: &Value) -> String {
 
 fn service_ports(service: &Value) -> String {
     let text = |port: &Value| {
-        let node_port = port.get("nodePort").map(|number| format!(":{number}")).unwrap_or_default();
+        let node_port = port.get("nodePort").map_or_default(|number| format!(":{number}"));
         format!("{}{node_port}/{}", port["port"], port["protocol"].text())
     };
     service["spec"]["ports"].items().iter().map(text).collect::<Vec<_>>().join(",")

@@ -95,11 +95,11 @@ pub(super) async fn status_of_cluster(
         warn("OtherMachine", machine.describe(host));
     }
     Ok(v1::ClusterStatus {
-        cluster: info.map(|info| info.id.to_string()).unwrap_or_default(),
-        incarnation: info.map(|info| info.incarnation.0).unwrap_or_default(),
+        cluster: info.map_or_default(|info| info.id.to_string()),
+        incarnation: info.map_or_default(|info| info.incarnation.0),
         revision: view.revision.0,
-        cluster_version: info.map(|info| info.version).unwrap_or_default(),
-        leader: log.leader.as_ref().map(|leader| leader.name.clone()).unwrap_or_default(),
+        cluster_version: info.map_or_default(|info| info.version),
+        leader: log.leader.as_ref().map_or_default(|leader| leader.name.clone()),
         answered_by: shared.own_member.name.clone(),
         members,
         hosts: to_u32(view.hosts.len()),

@@ -30,7 +30,7 @@ pub(super) fn member_warnings(members: &[v1::Member], knows_leader: bool) -> Vec
     for member in members {
         if !member.reachable {
             let since = member.silent_ms.filter(|silent| *silent >= SILENT_AFTER_MS);
-            let since = since.map(|silent| format!(" for {} s", silent / 1000)).unwrap_or_default();
+            let since = since.map_or_default(|silent| format!(" for {} s", silent / 1000));
             warn(
                 "MemberSilent",
                 &member.name,

@@ -25,6 +25,6 @@ pub(super) async fn run(
     };
     Ok(v1::RecallHostAnswer {
         needs_token: matches!(failure, Some(Failure::Expired)),
-        problem: failure.map(|failure| failure.to_string()).unwrap_or_default(),
+        problem: failure.map_or_default(|failure| failure.to_string()),
     })
 }

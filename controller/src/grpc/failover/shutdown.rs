@@ -102,7 +102,7 @@ pub(super) async fn power_off(
     }
     let mut machines = BTreeMap::new();
     for (machine, result) in calls.join_all().await {
-        machines.insert(machine, result.err().map(|failure| failure.to_string()).unwrap_or_default());
+        machines.insert(machine, result.err().map_or_default(|failure| failure.to_string()));
     }
     Ok(v1::PowerOffClusterAnswer { machines })
 }

@@ -27,7 +27,7 @@ pub(super) fn status(view: &Cluster, voters: &[Voter], now: Timestamp) -> v1::Fa
     hosts.sort_by(|a, b| a.name.cmp(&b.name));
     v1::FailoverStatus {
         settings: Some(settings_to_wire(view)),
-        reserve: reserve::figures(view).map(|figures| reserve_to_wire(&figures)).unwrap_or_default(),
+        reserve: reserve::figures(view).map_or_default(|figures| reserve_to_wire(&figures)),
         protected_vms: to_u32(view.vms.values().filter(|vm| should_come_back(view, vm)).count()),
         stranded: stranded.collect(),
         hosts,
@@ -37,7 +37,7 @@ pub(super) fn status(view: &Cluster, voters: &[Voter], now: Timestamp) -> v1::Fa
 }
 
 fn host_name(view: &Cluster, host: Option<HostUid>) -> String {
-    host.and_then(|host| view.hosts.get(&host)).map(|host| host.meta.name.to_string()).unwrap_or_default()
+    host.and_then(|host| view.hosts.get(&host)).map_or_default(|host| host.meta.name.to_string())
 }
 
 /// None for a host that has nothing to do with failover.
@@ -53,7 +53,7 @@ fn host_status(view: &Cluster, host: &Host, now: Timestamp) -> Option<v1::Failov
         liveness: format!("{:?}", host.liveness),
         protected_vms,
         failover: Some((&host.failover).into()),
-        obstacle: forecast::obstacle_to_fence(view, host, now).map(|obstacle| obstacle.to_string()).unwrap_or_default(),
+        obstacle: forecast::obstacle_to_fence(view, host, now).map_or_default(|obstacle| obstacle.to_string()),
     })
 }
 
@@ -84,12 +84,12 @@ pub(super) fn explanation(view: &Cluster, vm: &Vm, voters: &[Voter], now: Timest
         proof: v1::FenceProof::from(proof).into(),
         terms: worst_case::terms(view, vm, proof).into_iter().map(term).collect(),
         total_ms: worst_case::total(&worst_case::terms(view, vm, proof)).0,
-        obstacle: protection::outlook_by(view, vm, proof).err().map(|cause| cause.to_string()).unwrap_or_default(),
+        obstacle: protection::outlook_by(view, vm, proof).err().map_or_default(|cause| cause.to_string()),
     };
     let next_host = forecast::next_host(view, vm, voters, now);
     v1::FailoverExplanation {
         host: host_name(view, host),
-        obstacle: next_host.as_ref().err().map(with_details).unwrap_or_default(),
+        obstacle: next_host.as_ref().err().map_or_default(with_details),
         target: host_name(view, next_host.ok()),
         worst_cases: [FenceProof::Lease, FenceProof::Bmc].map(worst_case).into(),
         revision: view.revision.0,

@@ -133,7 +133,7 @@ impl Server {
                 (Err(_), Some(client)) => CallerKey::Actor(client.actor.name.clone()),
                 (Err(_), None) => CallerKey::Anonymous,
             };
-            actor = client.as_ref().map(|client| client.actor.to_string()).unwrap_or_default();
+            actor = client.as_ref().map_or_default(|client| client.actor.to_string());
             let permit = self
                 .0
                 .rate_limits

@@ -34,7 +34,7 @@ pub(super) async fn written(
     project: Option<&Name>,
 ) -> Result<BTreeSet<String>, Status> {
     let mut found = BTreeSet::new();
-    let namespace = project.map(|name| format!("/namespaces/{name}")).unwrap_or_default();
+    let namespace = project.map_or_default(|name| format!("/namespaces/{name}"));
     for (_, group, resource, marks) in RESOURCES.into_iter().filter(|resource| resource.0 == kind) {
         let first = format!("/{group}{namespace}/{resource}?limit=500");
         let mut path = first.clone();

@@ -186,7 +186,7 @@ fn remove_finished_evictions(host: &mut Host, report: &Report) {
 /// Applies reports about VMs. A report counts only if the VM is placed on this host with this epoch (invariant: Hosts
 /// report only about themselves).
 fn apply_vm_reports(cluster: &mut Cluster, changes: &mut Vec<Change>, host: HostUid, report: &Report) {
-    let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
+    let incarnation = cluster.info.map_or_default(|info| info.incarnation);
     for (uid, vm_report) in &report.vms {
         let Some(vm) = cluster.vms.get(uid) else { continue };
         let Some(assignment) = vm.assignment.as_ref().filter(|placement| placement.host == host) else { continue };

@@ -165,7 +165,7 @@ pub(super) fn end_placements(
     vms: &[Vm],
     with_disks: bool,
 ) {
-    let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
+    let incarnation = cluster.info.map_or_default(|info| info.incarnation);
     let has_ended = host.liveness != Liveness::Lost;
     for vm in vms {
         let Some(Assignment { epoch, resources, .. }) = vm.assignment.clone() else { continue };

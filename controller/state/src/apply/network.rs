@@ -301,7 +301,7 @@ fn next_free_v6_subnet(cluster: &Cluster, v4: Ipv4Net) -> Result<Ipv6Net, Reject
 
 /// The cluster's /48 of unique local addresses (RFC 4193), derived from its ID.
 fn cluster_ula_prefix(cluster: &Cluster) -> u128 {
-    let id = cluster.info.map(|info| info.id.to_string()).unwrap_or_default();
+    let id = cluster.info.map_or_default(|info| info.id.to_string());
     let hash = sha256(|hasher| hasher.update(id.as_bytes()));
     // fd, and 40 bits that depend on the cluster.
     let prefix = hash.iter().take(5).fold(0xfd, |prefix, byte| prefix << 8 | u128::from(*byte));
@@ -476,7 +476,7 @@ fn next_free_mac(is_free: impl Fn(MacAddress) -> bool, v4: Ipv4Addr) -> MacAddre
 /// The network `default` of a project. Its UID is derived from the cluster, the project and the revision, so it is
 /// unique.
 pub(super) fn new_default_network(cluster: &Cluster, project: &Name) -> NewNetwork {
-    let id = cluster.info.map(|info| info.id.to_string()).unwrap_or_default();
+    let id = cluster.info.map_or_default(|info| info.id.to_string());
     let hash = sha256(|hasher| hasher.update(format!("{id}/{project}/{}", cluster.revision.next()).as_bytes()));
     // A UID has 96 bits.
     let bits = hash.iter().take(12).fold(0, |bits, byte| bits << 8 | u128::from(*byte));

@@ -348,7 +348,7 @@ fn assign_address(cluster: &Cluster, project: &Name, request: &AddressRequest) -
     }
     Err(match request.address {
         _ if pools.is_empty() => {
-            let named = request.pool.as_ref().map(|name| format!(" {name:?}")).unwrap_or_default();
+            let named = request.pool.as_ref().map_or_default(|name| format!(" {name:?}"));
             refused("pool", format!("there is no address pool{named} that project {project:?} may use"))
         }
         Some(address) if used.contains_key(&address) => refused("address", format!("{address} is in use")),

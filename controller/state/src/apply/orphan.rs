@@ -270,7 +270,7 @@ fn evict_duplicate(cluster: &mut Cluster, changes: &mut Vec<Change>, target: &Ho
     let resources = existing_eviction
         .filter(|existing_eviction| others.shortage(&target.inventory, existing_eviction).is_none())
         .unwrap_or_default();
-    let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
+    let incarnation = cluster.info.map_or_default(|info| info.incarnation);
     cluster.remove_orphan_placement(target.uid(), uid);
     let mut host = target.clone();
     host.evictions.retain(|existing_eviction| existing_eviction.vm != uid);

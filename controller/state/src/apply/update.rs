@@ -295,7 +295,7 @@ fn advance(
                 let fulfilled = conditions.filter(|condition| condition.status == ConditionStatus::True);
                 machine.true_conditions = fulfilled.map(|condition| condition.kind.clone()).collect();
                 machine.cpu_features =
-                    host.as_ref().map(|host| host.inventory.machines.guest_features.clone()).unwrap_or_default();
+                    host.as_ref().map_or_default(|host| host.inventory.machines.guest_features.clone());
             }
             set_stage(cluster, changes, machine, MachineStage::Updating, "");
         }

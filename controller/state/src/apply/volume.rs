@@ -154,7 +154,7 @@ pub(super) fn delete(
     if let Some(file) = cluster.volume_file(&current).filter(|_| !current.storage.is_at_default_location()) {
         storage::delete_file(cluster, changes, &current.meta.project, file);
     } else if let Some(host) = current.host.and_then(|host| cluster.hosts.get(&host).cloned()) {
-        let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
+        let incarnation = cluster.info.map_or_default(|info| info.incarnation);
         let stamp = Stamp { incarnation, epoch: Epoch(cluster.revision.next().0) };
         let mut host = Host::clone(&host);
         match host.evictions.iter_mut().find(|eviction| eviction.vm.0 == uid.0 && !eviction.is_for_volume()) {

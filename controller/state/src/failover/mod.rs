@@ -20,7 +20,7 @@ use crate::cluster::Cluster;
 
 impl Cluster {
     pub fn failover_settings(&self) -> FailoverSettings {
-        self.mobility.settings.as_ref().map(|settings| settings.failover).unwrap_or_default()
+        self.mobility.settings.as_ref().map_or_default(|settings| settings.failover)
     }
 
     pub fn failover_suspended_until(&self) -> Option<Timestamp> {

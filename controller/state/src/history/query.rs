@@ -212,7 +212,7 @@ pub fn object_at(
     let now = cluster.find_object(key.kind, key.project, key.name);
     let now = now.as_ref().map(SharedObject::to_ref);
     let mut body = now.map(ObjectRef::encode_body);
-    let mut object_revision = now.map(|current| current.meta().revision).unwrap_or_default();
+    let mut object_revision = now.map_or_default(|current| current.meta().revision);
     let (mut created_by, mut ended_by, mut broken) = (None, None, None);
     let query = Query { object: Some(*key), ..Query::default() };
     cluster.history.walk_newest_first(Revision::default(), |record| {

@@ -147,7 +147,7 @@ impl Cluster {
     }
 
     pub fn mobility_spec(&self) -> ClusterMobilitySpec {
-        self.mobility.settings.as_ref().map(|settings| settings.spec).unwrap_or_default()
+        self.mobility.settings.as_ref().map_or_default(|settings| settings.spec)
     }
 
     /// Of the policies that select a VM, the one with the most requirements, and then the first by name.
@@ -165,7 +165,7 @@ impl Cluster {
     /// The settings with which a migration of this VM would be booked now.
     pub fn migration_settings(&self, vm: &Vm) -> MigrationSettings {
         let of_cluster = self.mobility_spec().defaults.applied_to(MigrationSettings::default());
-        let of_policy = self.migration_policy_of(vm).map(|policy| policy.settings).unwrap_or_default();
+        let of_policy = self.migration_policy_of(vm).map_or_default(|policy| policy.settings);
         vm.spec.mobility.migration.applied_to(of_policy.applied_to(of_cluster))
     }
 

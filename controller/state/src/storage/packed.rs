@@ -49,7 +49,7 @@ impl PackedSnapshot {
         let (blank, count) = (Uid::from_bits(0), snapshot.disks.len());
         let (mut disks, mut provenances) = (Vec::with_capacity(count), Vec::with_capacity(count));
         for disk in &mut snapshot.disks {
-            let first_word = disk.provenance.as_mut().map(take_first_word).unwrap_or_default();
+            let first_word = disk.provenance.as_mut().map_or_default(take_first_word);
             disks.push(OwnDisk { id: replace(&mut disk.file.id, blank), stored: take(&mut disk.stored), first_word });
             provenances.push(disk.provenance.take());
         }
@@ -62,7 +62,7 @@ impl PackedSnapshot {
             created_at: take(&mut snapshot.meta.created_at),
             revision: take(&mut snapshot.meta.revision),
             verified_at: snapshot.facts.verified_at.take(),
-            due_at: snapshot.facts.schedule.as_mut().map(|(_, due)| take(due)).unwrap_or_default(),
+            due_at: snapshot.facts.schedule.as_mut().map_or_default(|(_, due)| take(due)),
             disks: disks.into(),
             method: share(method, relatives().map(|relative| &relative.method)),
             common: share(snapshot, relatives().map(|relative| &relative.common)),

@@ -37,7 +37,7 @@ impl KeeperLink {
         }
         self.lease = order.as_ref().filter(|order| order.stops_vms).map(|order| order.lease);
         self.order_number += 1;
-        self.ordered_vms = order.as_ref().map(|order| order.vms.clone()).unwrap_or_default();
+        self.ordered_vms = order.as_ref().map_or_default(|order| order.vms.clone());
         self.guarded_vms.retain(|vm| self.ordered_vms.contains(vm));
         Output::OrderKeeper { number: self.order_number, order }
     }

@@ -32,8 +32,8 @@ impl Agent {
         let cluster_id = self.ledger.cluster();
         Hello {
             cluster: cluster_id.map(|(cluster, ..)| cluster),
-            incarnation: cluster_id.map(|(_, incarnation, _)| incarnation).unwrap_or_default(),
-            term: cluster_id.map(|(_, _, term)| term).unwrap_or_default(),
+            incarnation: cluster_id.map_or_default(|(_, incarnation, _)| incarnation),
+            term: cluster_id.map_or_default(|(_, _, term)| term),
             protocol: SUPPORTED_PROTOCOLS,
             host: self.ledger.host(),
             name,

@@ -87,7 +87,7 @@ pub(super) fn patch(source_xml: &str, booking: &Booking<'_>) -> Result<Patched, 
 }
 
 pub(super) fn disk_sizes(source: &Element, cookie: &Element) -> BTreeMap<VolumeUid, Bytes> {
-    let listed = cookie.find("nbd").map(Element::elements).unwrap_or_default();
+    let listed = cookie.find("nbd").map_or_default(Element::elements);
     let size = |disk: &Element| {
         let name = disk.attribute_of("target", "dev")?;
         let entry = listed.iter().find(|entry| entry.attribute("target") == Some(name))?;
@@ -156,7 +156,7 @@ fn vcpus(source: &Element, booking: &Booking<'_>) -> Result<Element, Rejection> 
 
 /// Sizes of the guest's NUMA nodes in KiB.
 fn cell_sizes(domain: &Element) -> Result<Vec<u64>, Rejection> {
-    let cells = domain.find("cpu").and_then(|cpu| cpu.find("numa")).map(Element::elements).unwrap_or_default();
+    let cells = domain.find("cpu").and_then(|cpu| cpu.find("numa")).map_or_default(Element::elements);
     let size = |(position, cell): (usize, &Element)| {
         require_same("the order of NUMA nodes", cell.attribute("id"), Some(&position.to_string()))?;
         number("the size of a NUMA node", cell.attribute("memory"))
@@ -257,7 +257,7 @@ fn devices(source: &Element, booking: &Booking<'_>) -> Result<Element, Rejection
     }
     let mut devices =
         Element::new("devices").children(devices_named(own, "emulator").chain(devices_named(own, "serial")).cloned());
-    for device in source.find("devices").map(Element::elements).unwrap_or_default() {
+    for device in source.find("devices").map_or_default(Element::elements) {
         let counterpart = || {
             let found = devices_named(own, device.name()).find(|candidate| identity(candidate) == identity(device));
             found.ok_or_else(|| Rejection::Missing(format!("support for the device <{}>", device.name())))

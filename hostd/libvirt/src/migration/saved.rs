@@ -22,7 +22,7 @@ use crate::layers::create_snapshot;
 use crate::xml::{self, VmFiles};
 
 /// Enough for a terabyte on slow storage.
-const TIMEOUT: Duration = Duration::from_secs(4 * 3600);
+const TIMEOUT: Duration = Duration::from_hours(4);
 
 impl LibvirtBackend {
     /// The guest must be paused. QEMU lets go of its disks, so nothing may be done with them until it is resumed.

@@ -92,7 +92,7 @@ impl LibvirtBackend {
     /// Ends the QEMU that receives the VM, if there is one. A domain that has arrived or was started here is left alone.
     /// Call it before you drop the [`Incoming`], so that shared disks keep their owner on every file system.
     pub fn discard_migration(&self, vm: VmUid) -> Result<(), BackendError> {
-        let owners = DiskOwners::present(self.live_domain(vm)?.map(|live| live.disks).unwrap_or_default());
+        let owners = DiskOwners::present(self.live_domain(vm)?.map_or_default(|live| live.disks));
         self.run_on_domain(vm, "MigrationFailed", "discarding the incoming copy of", |domain| {
             if domain.is_persistent()? { Ok(()) } else { domain.destroy() }
         })?;

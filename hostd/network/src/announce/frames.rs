@@ -80,7 +80,7 @@ pub fn parse_neighbour_frame(frame: &[u8]) -> Option<NeighbourFrame> {
 
 /// Tells everybody that the address is at this MAC address.
 pub(super) fn announcement(mac: MacAddress, address: IpAddr, epoch: Option<Epoch>) -> Vec<u8> {
-    let epoch = epoch.map(|epoch| [EPOCH_PREFIX, epoch.0.to_be_bytes()].concat()).unwrap_or_default();
+    let epoch = epoch.map_or_default(|epoch| [EPOCH_PREFIX, epoch.0.to_be_bytes()].concat());
     match address {
         IpAddr::V4(address) => [arp(1, (mac, address), (EVERYBODY, address)), epoch].concat(),
         IpAddr::V6(address) => advertisement((mac, address), ALL_NODES, &epoch),

@@ -60,7 +60,7 @@ impl<'a> Running<'a> {
         peers: &BTreeMap<IpAddr, &HostPeer>,
         routes: &Routes,
     ) -> Vec<(Option<IpAddr>, String)> {
-        let removal = self.router.map(|router| format!("no {router}\n")).unwrap_or_default();
+        let removal = self.router.map_or_default(|router| format!("no {router}\n"));
         // Each new number would end all sessions.
         let has_number = |peer: &&&HostPeer| self.router == Some(&format!("router bgp {}", peer.session.local_asn));
         let kept = peers.values().find(has_number);

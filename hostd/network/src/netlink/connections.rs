@@ -5,12 +5,11 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use netlink_packet_core::{
-    DefaultNla, Emitable as _, NLA_F_NESTED, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE,
-    NLMSG_ERROR, NetlinkBuffer, NlasIterator,
+    DefaultMessage, DefaultNla, Emitable as _, NLA_F_NESTED, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REQUEST,
+    NetlinkBuffer, NetlinkHeader, NetlinkMessage, NlasIterator,
 };
 use netlink_sys::Socket;
-use netlink_sys::protocols::NETLINK_NETFILTER;
-use nix::libc::{AF_INET, AF_INET6, AF_UNSPEC, IPPROTO_TCP, IPPROTO_UDP};
+use nix::libc::{AF_INET, AF_INET6, AF_UNSPEC, IPPROTO_TCP, IPPROTO_UDP, NETLINK_NETFILTER, NLMSG_DONE, NLMSG_ERROR};
 
 use super::split_first_message;
 
@@ -113,14 +112,14 @@ pub(crate) fn add_flows(flows: impl Iterator<Item = Flow>) -> io::Result<usize> 
     for flow in flows {
         socket.send(&addition(&flow), 0)?;
         let (answer, _) = socket.recv_from_full()?;
-        let answer = NetlinkBuffer::new_checked(&answer[..]).map_err(io::Error::other)?;
-        added += usize::from(answer.message_type() == NLMSG_ERROR && answer.payload().starts_with(&[0; 4]));
+        let answer = NetlinkBuffer::new(&answer[..]).map_err(io::Error::other)?;
+        added += usize::from(i32::from(answer.message_type()) == NLMSG_ERROR && answer.payload().starts_with(&[0; 4]));
     }
     Ok(added)
 }
 
 fn open_socket() -> io::Result<Socket> {
-    let mut socket = Socket::new(NETLINK_NETFILTER)?;
+    let socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     socket.connect(&netlink_sys::SocketAddr::new(0, 0))?;
     Ok(socket)
@@ -135,7 +134,7 @@ fn dump(socket: &Socket, mut visit: impl FnMut(&[u8])) -> io::Result<()> {
         while !rest.is_empty() {
             let (message, behind) = split_first_message(rest);
             rest = behind;
-            match NetlinkBuffer::new_checked(message).map_err(io::Error::other)?.message_type() {
+            match i32::from(NetlinkBuffer::new(message).map_err(io::Error::other)?.message_type()) {
                 NLMSG_DONE => return Ok(()),
                 NLMSG_ERROR => return Err(io::Error::other("the kernel lacks the module nf_conntrack_netlink")),
                 _ => visit(message.get(HEADER_BYTES..).unwrap_or_default()),
@@ -145,9 +144,8 @@ fn dump(socket: &Socket, mut visit: impl FnMut(&[u8])) -> io::Result<()> {
 }
 
 fn attribute<'a>(attributes: &'a [u8], kinds: &[u16]) -> Option<&'a [u8]> {
-    let found = NlasIterator::new(attributes).map_while(Result::ok).find(|found| kinds.contains(&found.kind()))?;
-    let length = usize::from(found.length());
-    found.into_inner().get(4..length)
+    let found = NlasIterator::new(attributes).ok()?.find(|found| kinds.contains(&found.kind_bare()))?;
+    Some(found.value())
 }
 
 /// With the attributes that identify it.
@@ -246,8 +244,8 @@ fn address_attribute([v4_kind, v6_kind]: [u16; 2], address: IpAddr) -> DefaultNl
 }
 
 fn nested(kind: u16, attributes: &[DefaultNla]) -> DefaultNla {
-    let mut bytes = vec![0; attributes.buffer_len()];
-    attributes.emit(&mut bytes);
+    let mut bytes = Vec::new();
+    attributes.emit(&mut bytes).expect("the attributes of a connection are small");
     DefaultNla::new(kind | NLA_F_NESTED, bytes)
 }
 
@@ -261,13 +259,13 @@ fn deletion((connection, tuple): (Connection, &[u8])) -> Vec<u8> {
 }
 
 fn request(kind: u16, flags: u16, family: i32, attributes: &[DefaultNla]) -> Vec<u8> {
-    let mut bytes = vec![0; HEADER_BYTES + attributes.buffer_len()];
-    attributes.emit(&mut bytes[HEADER_BYTES..]);
-    let length = u32::try_from(bytes.len()).expect("a tuple is small");
-    let mut message = NetlinkBuffer::new(&mut bytes);
-    message.set_length(length);
-    message.set_message_type(kind);
-    message.set_flags(NLM_F_REQUEST | flags);
-    message.payload_mut()[0] = u8::try_from(family).expect("address families are small numbers");
+    // The header of netfilter: the family, and zeros for version and resource.
+    let mut payload = vec![u8::try_from(family).expect("address families are small numbers"), 0, 0, 0];
+    attributes.emit(&mut payload).expect("the attributes of a connection are small");
+    let mut header = NetlinkHeader::default();
+    header.flags = NLM_F_REQUEST | flags;
+    let mut bytes = Vec::new();
+    let message = NetlinkMessage::new(header, DefaultMessage::new(kind, payload).into());
+    message.emit(&mut bytes).expect("a connection is small");
     bytes
 }

@@ -12,8 +12,8 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use berth_model::network::MacAddress;
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage,
-    NetlinkPayload, Nla,
+    Emitable as _, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkHeader,
+    NetlinkMessage, NetlinkPayload,
 };
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope};
 use netlink_packet_route::link::{
@@ -22,8 +22,8 @@ use netlink_packet_route::link::{
 };
 use netlink_packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
+use nix::libc::NETLINK_ROUTE;
 
 pub(crate) use connections::{Connection, Flow, Tuple, add_flows, end_connections, end_inner_halves, list_flows};
 pub(crate) use routes::Route;
@@ -88,7 +88,7 @@ pub(crate) struct Netlink {
 
 impl Netlink {
     pub(crate) fn open() -> io::Result<Self> {
-        let mut socket = Socket::new(NETLINK_ROUTE)?;
+        let socket = Socket::new(NETLINK_ROUTE)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
         Ok(Self { socket, sequence: 0 })
@@ -229,10 +229,8 @@ impl Netlink {
         let mut header = NetlinkHeader::default();
         header.flags = NLM_F_REQUEST | flags;
         header.sequence_number = self.sequence;
-        let mut request = NetlinkMessage::new(header, NetlinkPayload::from(message));
-        request.finalize();
-        let mut bytes = vec![0; request.buffer_len()];
-        request.serialize(&mut bytes);
+        let mut bytes = Vec::new();
+        NetlinkMessage::new(header, NetlinkPayload::from(message)).emit(&mut bytes).map_err(io::Error::other)?;
         self.socket.send(&bytes, 0)?;
         let mut answers = Vec::new();
         loop {
@@ -248,7 +246,7 @@ impl Netlink {
                 }
                 match answer.payload {
                     NetlinkPayload::Done(_) => return Ok(answers),
-                    NetlinkPayload::Error(error) if error.code.is_none() => return Ok(answers),
+                    NetlinkPayload::Error(error) if error.is_ack() => return Ok(answers),
                     NetlinkPayload::Error(error) => return Err(error.to_io()),
                     NetlinkPayload::InnerMessage(inner) => answers.push(inner),
                     _ => {}
@@ -281,8 +279,8 @@ fn address_message(LinkAddress { link, address, prefix }: LinkAddress) -> Addres
                 message.header.scope = AddressScope::Link;
             }
             // Every host has the same gateway addresses, so duplicate address detection would be wrong.
-            message.header.flags = AddressHeaderFlags::Nodad;
-            message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad));
+            message.header.flags = AddressHeaderFlags::NoDad;
+            message.attributes.push(AddressAttribute::Flags(AddressFlags::NoDad));
             AddressFamily::Inet6
         }
     };
@@ -300,11 +298,6 @@ fn read_neighbour(message: &NeighbourMessage) -> (Option<IpAddr>, Option<MacAddr
         match attribute {
             NeighbourAttribute::Destination(NeighbourAddress::Inet(found)) => address = Some((*found).into()),
             NeighbourAttribute::Destination(NeighbourAddress::Inet6(found)) => address = Some((*found).into()),
-            // The host that a tunnel sends to.
-            NeighbourAttribute::Destination(NeighbourAddress::Other(bytes)) => {
-                let v4 = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
-                address = v4.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok();
-            }
             NeighbourAttribute::LinkLayerAddress(found) => mac = read_mac(found),
             _ => {}
         }
@@ -338,7 +331,7 @@ fn read_link(message: LinkMessage) -> Link {
             LinkAttribute::Address(mac) => link.mac = read_mac(&mac),
             LinkAttribute::Controller(bridge) => link.bridge_index = Some(bridge),
             LinkAttribute::Mtu(mtu) => link.mtu = mtu,
-            LinkAttribute::Carrier(carrier) => link.has_carrier = carrier == 1,
+            LinkAttribute::Carrier(carrier) => link.has_carrier = carrier,
             LinkAttribute::LinkInfo(information) => {
                 link.kind = read_kind(&information);
                 link.filters_vlans = information.iter().any(|one| {
@@ -364,17 +357,13 @@ fn read_kind(information: &[LinkInfo]) -> LinkKind {
     if !is(&InfoKind::Tun) {
         return LinkKind::Other;
     }
-    // `IFLA_TUN_OWNER` and `IFLA_TUN_MULTI_QUEUE` of the kernel's if_link.h.
     let (mut owner, mut is_multiqueue) = (None, false);
     for one in information {
         let LinkInfo::Data(InfoData::Tun(attributes)) = one else { continue };
         for attribute in attributes {
-            let InfoTun::Other(attribute) = attribute else { continue };
-            let mut value = vec![0; attribute.value_len()];
-            attribute.emit_value(&mut value);
-            match (attribute.kind(), &value[..]) {
-                (1, &[a, b, c, d]) => owner = Some(u32::from_ne_bytes([a, b, c, d])),
-                (7, &[several]) => is_multiqueue = several == 1,
+            match attribute {
+                InfoTun::Owner(user) => owner = Some(*user),
+                InfoTun::MultiQueue(has_queues) => is_multiqueue = *has_queues,
                 _ => {}
             }
         }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use netlink_packet_core::NLM_F_DUMP;
-use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
+use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteNextHopAttribute, RouteType};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::Netlink;
@@ -26,12 +26,13 @@ impl Netlink {
         for answer in self.send_request(RouteNetlinkMessage::GetRoute(RouteMessage::default()), NLM_F_DUMP)? {
             let RouteNetlinkMessage::NewRoute(message) = answer else { continue };
             let Some(destination) = destination_of(&message) else { continue };
-            let route = |link, attributes| Route { destination, link, router: router_in(attributes) };
+            let route = |link, router| Route { destination, link, router };
             for attribute in &message.attributes {
                 match attribute {
-                    RouteAttribute::Oif(link) => routes.push(route(*link, &message.attributes)),
+                    RouteAttribute::Oif(link) => routes.push(route(*link, router_in(&message.attributes))),
                     RouteAttribute::MultiPath(hops) => {
-                        routes.extend(hops.iter().map(|hop| route(hop.interface_index, &hop.attributes)));
+                        routes
+                            .extend(hops.iter().map(|hop| route(hop.interface_index, router_of_hop(&hop.attributes))));
                     }
                     _ => {}
                 }
@@ -57,6 +58,13 @@ fn destination_of(message: &RouteMessage) -> Option<IpNet> {
 fn router_in(attributes: &[RouteAttribute]) -> Option<IpAddr> {
     attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Gateway(address) => to_ip(address),
+        _ => None,
+    })
+}
+
+fn router_of_hop(attributes: &[RouteNextHopAttribute]) -> Option<IpAddr> {
+    attributes.iter().find_map(|attribute| match attribute {
+        RouteNextHopAttribute::Gateway(address) => to_ip(address),
         _ => None,
     })
 }

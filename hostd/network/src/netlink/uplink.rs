@@ -18,8 +18,8 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use super::{Netlink, read_neighbour};
 use crate::overlay::{TUNNEL_PORT, TunnelEntries};
 
-/// `NUD_NOARP | NUD_REACHABLE`: the entry never expires. A permanent one would mean that the frames are for this host.
-const STATIC: NeighbourState = NeighbourState::Other(0x42);
+/// Such an entry never expires. A permanent one would mean that the frames are for this host.
+const STATIC: NeighbourState = NeighbourState::NoArp.union(NeighbourState::Reachable);
 
 impl Netlink {
     fn add_link(&mut self, name: &str, mut attributes: Vec<LinkAttribute>) -> io::Result<()> {

@@ -18,7 +18,7 @@ use crate::system_files;
 
 /// Survives a restart: without the invitation, nobody can log in to a new cluster.
 const INVITATION_FILE: &str = "/etc/berth/invitation";
-pub(crate) const INVITATION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const INVITATION_LIFETIME: Duration = Duration::from_hours(24);
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Shows how the first operator logs in, as long as the invitation is valid.
@@ -66,13 +66,13 @@ impl Facts {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default().trim().to_owned();
         let state = |daemon: &str| {
             let output = Command::new("systemctl").args(["is-active", daemon]).output();
-            output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default()
+            output.map_or_default(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
         };
         let joined = DAEMONS.iter().filter(|(_, config)| Path::new(config).exists());
         Self {
             version: running_version().unwrap_or_default(),
             name: read("/proc/sys/kernel/hostname"),
-            address: setup::own_address().map(|address| address.to_string()).unwrap_or_default(),
+            address: setup::own_address().map_or_default(|address| address.to_string()),
             is_set_up: !Path::new(SETUP_DIR).exists(),
             daemons: joined.map(|(daemon, _)| (*daemon, state(daemon))).collect(),
             problem: read(problem::FILE),

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 
 use berth_http::testing::{Request, respond};
 use berth_model::failover::Bmc;
-use rustls::crypto::ring::{default_provider, sign};
+use rustls::crypto::ring::sign;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use rustls_pki_types::PrivateKeyDer;
@@ -36,7 +36,7 @@ impl Mock {
         let fingerprint = Fingerprint::of(&certificate).to_string();
         let key = sign::any_supported_type(&PrivateKeyDer::Pkcs8(signing.serialize_der().into())).unwrap();
         let resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![certificate], key)));
-        let config = ServerConfig::builder_with_provider(default_provider().into());
+        let config = ServerConfig::builder_with_provider(berth_http::crypto_provider());
         let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let config = Arc::new(config.with_cert_resolver(resolver));
 

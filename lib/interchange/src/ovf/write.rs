@@ -118,7 +118,7 @@ fn items(machine: &Machine) -> Vec<String> {
         }
     }
     for (index, nic) in machine.nics.iter().enumerate() {
-        let mac = nic.mac.map(|mac| mac.to_string()).unwrap_or_default();
+        let mac = nic.mac.map_or_default(|mac| mac.to_string());
         let fields = [
             ("ResourceSubType", "E1000"),
             ("AutomaticAllocation", "true"),

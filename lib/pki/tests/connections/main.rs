@@ -69,7 +69,7 @@ fn config_trusting_any_server(
     issued: Option<&IssuedCertificate>,
     versions: &[&'static rustls::SupportedProtocolVersion],
 ) -> Arc<ClientConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = berth_pki::crypto_provider();
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(versions)
         .unwrap()
@@ -122,7 +122,7 @@ impl rustls::client::danger::ServerCertVerifier for TrustAnyServer {
     }
 
     fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
-        rustls::crypto::ring::default_provider().signature_verification_algorithms.supported_schemes()
+        berth_pki::crypto_provider().signature_verification_algorithms.supported_schemes()
     }
 }
 

@@ -223,7 +223,7 @@ fn interrupted_renewal_leaves_matching_files() {
     issue(&lab, Role::Host, "h1").save(dir.path()).unwrap();
     let credentials = Credentials::load(dir.path()).unwrap();
     assert!(!credentials.needs_renewal(SystemTime::now()));
-    assert!(credentials.needs_renewal(SystemTime::now() + Duration::from_secs(20 * 3600)));
+    assert!(credentials.needs_renewal(SystemTime::now() + Duration::from_hours(20)));
     let read = |name: &str| std::fs::read(dir.path().join(name)).unwrap();
     let (old_key, old_certificate) = (read("key.pem"), read("cert.pem"));
     credentials.renew(&issue(&lab, Role::Host, "h1")).unwrap();

@@ -116,7 +116,7 @@ pub(super) fn label_changes(set: &mut BTreeMap<String, String>, remove: &mut Vec
 
 /// A keyword as manifests and options spell it.
 pub(super) fn keyword(word: impl Serialize) -> String {
-    serde_json::to_value(word).map(|value| plain(&value)).unwrap_or_default()
+    serde_json::to_value(word).map_or_default(|value| plain(&value))
 }
 
 pub(super) fn kebab_case(camel_case: &str) -> String {

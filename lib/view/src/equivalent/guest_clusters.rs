@@ -56,13 +56,13 @@ fn pool_text(pool: &mut v1::NodePool) -> Option<String> {
     let settings = [
         ("count", take(&mut pool.count).to_string()),
         ("instancetype", take(&mut pool.instance_type)),
-        ("cpus", pool.cpus.take().map(|cpus| cpus.to_string()).unwrap_or_default()),
-        ("memory", pool.memory_bytes.take().map(amount).unwrap_or_default()),
+        ("cpus", pool.cpus.take().map_or_default(|cpus| cpus.to_string())),
+        ("memory", pool.memory_bytes.take().map_or_default(amount)),
         ("performance", performance_name(take(&mut pool.performance))),
-        ("disk-size", pool.disk_size_bytes.take().map(amount).unwrap_or_default()),
+        ("disk-size", pool.disk_size_bytes.take().map_or_default(amount)),
         ("class", take(&mut pool.storage_class)),
-        ("min", pool.range.map(|range| range.min.to_string()).unwrap_or_default()),
-        ("max", pool.range.take().map(|range| range.max.to_string()).unwrap_or_default()),
+        ("min", pool.range.map_or_default(|range| range.min.to_string())),
+        ("max", pool.range.take().map_or_default(|range| range.max.to_string())),
     ];
     let settings = settings.into_iter().filter(|(_, value)| !value.is_empty());
     parts.extend(settings.map(|(key, value)| format!("{key}={value}")));

@@ -43,7 +43,7 @@ impl Equivalent {
 
     /// For a POSIX shell; empty if no command does the same.
     pub fn command_text(&self) -> String {
-        self.command.as_ref().map(Command::to_shell).unwrap_or_default()
+        self.command.as_ref().map_or_default(Command::to_shell)
     }
 }
 

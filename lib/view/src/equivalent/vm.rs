@@ -90,8 +90,8 @@ fn rule_options(command: Command, rules: RulesSpec) -> Command {
     let RulesSpec { hosts, host_wishes, host_group, tolerations, affinity, spread, priority } = rules;
     let wish = |PreferredHostsSpec { weight, hosts }| format!("{weight}:{}", keyword(hosts));
     let toleration = |TolerationSpec { key, value, effect }| {
-        let value = value.map(|value| format!("={value}")).unwrap_or_default();
-        let effect = effect.map(|effect| format!(":{}", keyword(effect))).unwrap_or_default();
+        let value = value.map_or_default(|value| format!("={value}"));
+        let effect = effect.map_or_default(|effect| format!(":{}", keyword(effect)));
         format!("{}{value}{effect}", key.as_deref().unwrap_or("*"))
     };
     let even = |SpreadSpec { domain, max_skew, when_unsatisfiable, vms }| {
@@ -106,7 +106,7 @@ fn rule_options(command: Command, rules: RulesSpec) -> Command {
         .each("spread", spread.into_iter().map(even))
         .each("priority", Some(priority).filter(|priority| *priority != 0));
     affinity.into_iter().fold(command, |command, AffinitySpec { anti, domain, vms, preferred_weight }| {
-        let soft = preferred_weight.map(|weight| format!("soft:{weight}:")).unwrap_or_default();
+        let soft = preferred_weight.map_or_default(|weight| format!("soft:{weight}:"));
         command.option(if anti { "apart" } else { "near" }, format!("{soft}{}:{}", keyword(domain), keyword(vms)))
     })
 }

@@ -56,7 +56,7 @@ impl ProtectionWord {
 
     /// The number in a request.
     pub fn to_wire(word: Option<Self>) -> i32 {
-        word.map(|word| v1::Protection::from(Protection::from(word))).unwrap_or_default().into()
+        word.map_or_default(|word| v1::Protection::from(Protection::from(word))).into()
     }
 }
 

@@ -400,13 +400,13 @@ pub fn rule_lines(rules: &RulesSpec) -> Vec<String> {
     );
     for TolerationSpec { key, value, effect } in tolerations {
         let key = key.as_deref().unwrap_or("every taint");
-        let value = value.as_ref().map(|value| format!("={value}")).unwrap_or_default();
-        let effect = effect.map(|effect| format!(":{}", TaintEffect::from(effect))).unwrap_or_default();
+        let value = value.as_ref().map_or_default(|value| format!("={value}"));
+        let effect = effect.map_or_default(|effect| format!(":{}", TaintEffect::from(effect)));
         lines.push(format!("tolerates {key}{value}{effect}"));
     }
     for AffinitySpec { anti, domain, vms, preferred_weight } in affinity {
         let relation = if *anti { "not in the same" } else { "in the same" };
-        let soft = preferred_weight.map(|weight| format!(", preferred (weight {weight})")).unwrap_or_default();
+        let soft = preferred_weight.map_or_default(|weight| format!(", preferred (weight {weight})"));
         lines.push(format!("{relation} {} as VMs with {}{soft}", domain.0, vms.0));
     }
     for SpreadSpec { domain, max_skew, when_unsatisfiable, vms } in spread {

@@ -27,7 +27,7 @@ impl Bmcs {
         let certificate = issued.cert.der().clone();
         let digest = ring::digest::digest(&ring::digest::SHA256, &certificate);
         let key = PrivatePkcs8KeyDer::from(issued.signing_key.serialize_der());
-        let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let config = ServerConfig::builder_with_provider(berth_pki::crypto_provider())
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(vec![certificate], key.into())?;

@@ -28,7 +28,7 @@ const IN_FLIGHT: usize = 128;
 /// Number of VMs per page of a list.
 const PAGE: u32 = 500;
 /// Time limit until all VMs run.
-const RUNNING: Duration = Duration::from_secs(1800);
+const RUNNING: Duration = Duration::from_mins(30);
 /// Maximum number of retries of a request that fails because the cluster is not ready.
 const TRIES: u32 = 50;
 const TRY_AGAIN: Duration = Duration::from_millis(200);
@@ -127,7 +127,7 @@ impl Drive {
             let shown: Vec<_> = page.vms().collect::<Result<_, _>>()?;
             if let Some(waits) = shown.iter().find(|vm| phase(vm) != v1::VmPhase::Running) {
                 if Instant::now() > deadline {
-                    let name = waits.meta.as_ref().map(|meta| meta.name.clone()).unwrap_or_default();
+                    let name = waits.meta.as_ref().map_or_default(|meta| meta.name.clone());
                     let status = waits.status.clone().unwrap_or_default();
                     bail!("{name} is {}: {}", status.phase().as_str_name(), status.message);
                 }

@@ -1,5 +1,4 @@
 //! Tests whether a writer loses acknowledged data when the power fails or its process is killed.
-#![expect(clippy::print_stdout, reason = "a program for people")]
 
 use std::path::PathBuf;
 

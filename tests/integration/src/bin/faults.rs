@@ -26,7 +26,6 @@ struct Args {
 }
 
 #[tokio::main]
-#[expect(clippy::print_stdout, reason = "the report is the output of this program")]
 async fn main() -> ExitCode {
     let Args { minutes, seed, operations, only } = Args::parse();
     let seed = seed.unwrap_or_else(faults::fresh_seed);

@@ -253,7 +253,7 @@ impl Cluster {
         let api = self.apis.iter().find(|api| api.member == member).expect("the member is in the cluster");
         let status = local_status(api).await?;
         let own = status.members.into_iter().find(|own| own.name == member);
-        Ok(own.map(|own| own.trouble).unwrap_or_default())
+        Ok(own.map_or_default(|own| own.trouble))
     }
 
     /// Checks that every member serves linearizable reads.

@@ -141,7 +141,6 @@ pub(super) async fn run(
     }
 }
 
-#[expect(clippy::print_stdout, reason = "shows the progress of a long run")]
 fn print_window(window: &FaultWindow, done: usize) {
     let seconds = |from: Timestamp, to: Timestamp| Duration::from_nanos(to.saturating_sub(from)).as_secs_f32();
     let FaultWindow {
@@ -157,8 +156,8 @@ fn print_window(window: &FaultWindow, done: usize) {
     println!(
         "{:>6.1} s  {kind:<17}  {what}; lasted {lasted:.1} s, recovered after {healing:.1} s; {done} operations before it{}{}",
         seconds(0, *started_at),
-        missed.as_ref().map(|reason| format!("; NO EFFECT: {reason}")).unwrap_or_default(),
-        helped.as_ref().map(|how| format!("; MANUAL RECOVERY: {how}")).unwrap_or_default(),
+        missed.as_ref().map_or_default(|reason| format!("; NO EFFECT: {reason}")),
+        helped.as_ref().map_or_default(|how| format!("; MANUAL RECOVERY: {how}")),
     );
 }
 

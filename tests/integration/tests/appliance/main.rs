@@ -2,9 +2,6 @@
 //!
 //! `./x soak appliance` builds what they use: release 0.2, version 1.0 with its bundle, 1.1, and 1.2 with the files in `broken`.
 
-#![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
-#![expect(clippy::print_stdout, reason = "the test runner shows the progress")]
-
 mod browser;
 mod bundle;
 mod ceph;
@@ -25,7 +22,7 @@ use std::time::{Duration, Instant};
 use berth_integration::{checkout, print_duration};
 
 /// How long an emulated machine may take for its next step.
-const TIMEOUT: Duration = Duration::from_secs(1200);
+const TIMEOUT: Duration = Duration::from_mins(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A file that `./x soak appliance` has built.

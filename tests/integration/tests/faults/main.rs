@@ -2,8 +2,6 @@
 //!
 //! `BERTH_FAULTS_SECONDS` sets the duration, and `BERTH_FAULTS_SEED` repeats a run.
 
-#![expect(clippy::print_stdout, reason = "the test runner shows the report")]
-
 use std::sync::Arc;
 use std::time::Duration;
 

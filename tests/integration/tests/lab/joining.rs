@@ -197,7 +197,7 @@ async fn root_on_a_controller_lets_the_admin_back_in() {
 
 /// Replaces a member's certificate by one that expires soon.
 fn install_expiring_certificate(world: &World, member: &str, role: Role) {
-    const DAY: std::time::Duration = std::time::Duration::from_secs(24 * 60 * 60);
+    const DAY: std::time::Duration = std::time::Duration::from_hours(24);
     let authority = world.lab().authority().unwrap();
     let identity = Identity::new(authority.cluster(), role, member).unwrap();
     let now = SystemTime::now();

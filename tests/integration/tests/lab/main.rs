@@ -1,8 +1,5 @@
 //! Tests of the real programs. Each test starts its own cluster.
 
-#![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
-#![expect(clippy::print_stdout, reason = "the test runner shows the measurements")]
-
 mod access;
 mod authorization;
 mod backup;

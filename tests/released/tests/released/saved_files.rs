@@ -3,8 +3,6 @@
 //! The readers of add-ons, user data, requests to the Kubernetes API, and the secrets for BMCs and downloads are private to their
 //! crates, which have such tests.
 
-#![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
-
 use std::error::Error;
 use std::fmt::Debug;
 use std::fs;

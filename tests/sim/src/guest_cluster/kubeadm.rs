@@ -469,7 +469,7 @@ impl GuestPort for Port {
                 name: name.clone(),
                 is_ready,
                 message: String::new(),
-                version: own.map(|own| own.image.clone()).unwrap_or_default(),
+                version: own.map_or_default(|own| own.image.clone()),
                 unready_static_pod: match own {
                     Some(own) if own.image == IMAGE_WITHOUT_SCHEDULER => Some("kube-scheduler"),
                     Some(own) if own.is_control_plane => None,

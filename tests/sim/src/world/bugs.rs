@@ -86,7 +86,7 @@ pub(super) fn apply_with_bug(
 fn vm_gone_report(cluster: &Cluster, vm: &Vm) -> Option<Body> {
     let existing = vm.assignment.as_ref()?;
     let host = cluster.hosts.get(&existing.host)?;
-    let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
+    let incarnation = cluster.info.map_or_default(|info| info.incarnation);
     let stamp = Stamp { incarnation, epoch: existing.epoch };
     let facts = berth_state::HostFacts {
         uid: host.uid(),
@@ -139,7 +139,7 @@ pub(super) fn alter_message_to_host(bug: InjectedBug, mut message: ToHost, agent
         }
         (InjectedBug::EpochUncompared, ToHost::DesiredSet { entries, .. } | ToHost::DesiredDelta { entries, .. }) => {
             for entry in entries {
-                let existing = ledger.entries().get(&entry.vm()).map(LedgerEntry::stamp).unwrap_or_default();
+                let existing = ledger.entries().get(&entry.vm()).map_or_default(LedgerEntry::stamp);
                 match entry {
                     DesiredEntry::Present(present) => {
                         present.desired.stamp = present.desired.stamp.max(existing);

@@ -134,7 +134,7 @@ fn host_target(host: &Host) -> HostTarget {
 }
 
 fn orphan_target(host: HostUid, vm: VmUid, view: &Cluster) -> OrphanTarget {
-    let host = view.hosts.get(&host).map(|host| host.meta.name.to_string()).unwrap_or_default();
+    let host = view.hosts.get(&host).map_or_default(|host| host.meta.name.to_string());
     OrphanTarget { host, vm_uid: vm.to_string(), ..OrphanTarget::default() }
 }
 

@@ -232,8 +232,7 @@ impl World {
         let forgets = host.boots > 0 && self.settings.failover.as_ref().is_some_and(|setup| setup.forgets_controllers);
         let addresses = (0..MEMBER_COUNT).map(member::api_address).collect();
         let options = Options::new(if forgets { vec![member::SILENT_ADDRESS.into()] } else { addresses });
-        let ledger_for_bug =
-            Some(ledger.clone()).filter(|_| self.settings.injected_bug == Some(InjectedBug::StartFromLedger));
+        let ledger_for_bug = (self.settings.injected_bug == Some(InjectedBug::StartFromLedger)).then(|| ledger.clone());
         // A daemon that was killed has not finished the shutdown of its machine, and the next one does not know of it.
         self.site.leaving_hosts.remove(&number);
         host.agent = Some(Agent::new(identity, ledger, options, now, entropy));

@@ -216,7 +216,7 @@ impl Settings {
     }
 
     pub(crate) fn equipment(&self) -> Equipment {
-        self.failover.as_ref().map(|setup| setup.equipment).unwrap_or_default()
+        self.failover.as_ref().map_or_default(|setup| setup.equipment)
     }
 }
 

@@ -54,7 +54,7 @@ async fn update(
     let status = fetch_status(&mut session, v1::Consistency::Linearizable).await?;
     let id = find_member(&status, name)?.id;
     let moved = address.map(|address| new_member::build_member_config(id, name, &address, "")).transpose()?;
-    let (api_address, raft_address) = moved.map(|config| (config.api, config.raft)).unwrap_or_default();
+    let (api_address, raft_address) = moved.map_or_default(|config| (config.api, config.raft));
     let request = v1::UpdateMemberRequest { id, api_address, raft_address, domain };
     let answer = session
         .client

@@ -74,7 +74,7 @@ fn follow(
     }
     let destination = to.map(|vm| ("destination", state_of(view, vm)));
     let (rules, groups) = compile(view, network);
-    let (own_groups, peer_groups) = (groups.of(view, from), to.map(|vm| groups.of(view, vm)).unwrap_or_default());
+    let (own_groups, peer_groups) = (groups.of(view, from), to.map_or_default(|vm| groups.of(view, vm)));
     let source = Party { address: network.spec.address_like(nic.address.v4, address), groups: &own_groups };
     let target = Party { address, groups: &peer_groups };
     let mut findings = vec![("egress", judge(&rules, Direction::Egress, &from.meta.name, (source, target), port))];
@@ -196,7 +196,7 @@ fn path_between(view: &Cluster, network: &Network, vms: [&Vm; 2]) -> Finding {
         return Err(format!("host {} needs a newer release to reach other hosts", old.meta.name));
     }
     let silent = [first, second].into_iter().find(|host| host.liveness != Liveness::Alive);
-    let caveat = silent.map(|host| format!("; {} is {}", host.meta.name, host.liveness)).unwrap_or_default();
+    let caveat = silent.map_or_default(|host| format!("; {} is {}", host.meta.name, host.liveness));
     Ok(format!("in network {name}, through the tunnel from {} to {}{caveat}", hosts.0, hosts.1))
 }
 

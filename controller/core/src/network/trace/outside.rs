@@ -129,7 +129,7 @@ fn balance<'a>(
 }
 
 fn describe(object: &NetworkObject, Forwarding { endpoints, port }: &Forwarding<'_>) -> String {
-    let port = port.map(|(protocol, port)| format!(" at port {port}/{protocol}")).unwrap_or_default();
+    let port = port.map_or_default(|(protocol, port)| format!(" at port {port}/{protocol}"));
     let count = if endpoints.len() == 1 { "1 endpoint".to_owned() } else { format!("{} endpoints", endpoints.len()) };
     let is_failing = endpoints.iter().all(|(address, _)| is_unhealthy(object, *address));
     format!("to {count}{port}{}", if is_failing { ", although none passes the health check" } else { "" })

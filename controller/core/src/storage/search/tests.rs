@@ -60,7 +60,7 @@ fn adopt(world: &mut World, answers: [Option<DiskListing>; 2]) -> String {
     }
     assert_eq!(disk_adoptions(&world.cluster, &listings), [], "one round is enough");
     assert_eq!(world.cluster.running_jobs().count(), 0, "no file is removed");
-    world.cluster.volumes[&volume_uid(1)].storage.file.map(|id| id.to_string()).unwrap_or_default()
+    world.cluster.volumes[&volume_uid(1)].storage.file.map_or_default(|id| id.to_string())
 }
 
 #[test]

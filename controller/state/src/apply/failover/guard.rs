@@ -28,7 +28,7 @@ fn next_guard(cluster: &Cluster, before: Option<Guard>, pools: Vec<(Name, Witnes
     let first_version =
         before.as_ref().filter(|before| before.stops_vms == stops_vms).map_or(version, |before| before.first_version);
     let longest_lease = before.as_ref().map_or(lease, |before| before.longest_lease.max(lease));
-    let (mut unused, mut retired_slots) = before.map(|before| (before.slots, before.retired_slots)).unwrap_or_default();
+    let (mut unused, mut retired_slots) = before.map_or_default(|before| (before.slots, before.retired_slots));
     let mut slots = Vec::new();
     for (pool, place) in pools {
         slots.push(match unused.iter().position(|slot| slot.pool == pool && slot.place == place) {

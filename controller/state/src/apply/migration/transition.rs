@@ -170,7 +170,7 @@ fn evict(
     with_disk: bool,
 ) {
     let mut host = Host::clone(cluster.hosts.get(&host).expect("the hosts of a migration are not removed"));
-    let stamp = Stamp { incarnation: cluster.info.map(|info| info.incarnation).unwrap_or_default(), epoch };
+    let stamp = Stamp { incarnation: cluster.info.map_or_default(|info| info.incarnation), epoch };
     // Only a host that was declared dead may have a guest that still writes.
     let may_write = migration.is_source_outdated;
     let volumes = migrating_vm(cluster, migration.vm).all_volumes().filter(|_| may_write).collect();

@@ -149,7 +149,7 @@ pub(in crate::apply) fn leave_groups(cluster: &mut Cluster, changes: &mut Vec<Ch
             cluster.set_job(changes, merge, None);
         }
         // So it becomes a user again before it maps anything.
-        let mut found = cluster.storage.pools_on_hosts.get(&host).map(|found| found.to_vec()).unwrap_or_default();
+        let mut found = cluster.storage.pools_on_hosts.get(&host).map_or_default(|found| found.to_vec());
         found.retain(|(pool, _)| *pool != uid);
         cluster.set_pools_on_host(host, found);
     }

@@ -52,7 +52,7 @@ pub(in crate::apply) fn check(cluster: &Cluster, command: &Command) -> Result<()
 
 /// By how much a project would exceed its quota if the image that it keeps under this name had this size.
 pub(super) fn quota_excess(cluster: &Cluster, project: &Name, name: &Name, size: Bytes) -> Option<QuotaExcess> {
-    let replaced = cluster.images.get(name).map(|image| Usage::of_image(image.spec.virtual_size)).unwrap_or_default();
+    let replaced = cluster.images.get(name).map_or_default(|image| Usage::of_image(image.spec.virtual_size));
     let before = cluster.usage(project);
     cluster.projects.get(project)?.find_quota_excess(&before, &before.minus(&replaced).plus(&Usage::of_image(size)))
 }

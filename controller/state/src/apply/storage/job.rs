@@ -270,7 +270,7 @@ pub(super) fn end_placement(cluster: &mut Cluster, changes: &mut Vec<Change>, vm
     let Some(assignment) = vm.assignment.clone() else { return };
     if let Some(host) = cluster.hosts.get(&assignment.host) {
         let mut host = Host::clone(host);
-        let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
+        let incarnation = cluster.info.map_or_default(|info| info.incarnation);
         let (stamp, volumes) = (Stamp { incarnation, epoch: assignment.epoch }, vm.all_volumes().collect());
         // The eviction makes the old host remove the domain, and keeps its resources occupied until it has.
         host.evictions.push(Eviction {

@@ -80,7 +80,7 @@ fn count_gained_resources(rights: &[Right], everywhere: bool, attempts: Vec<Body
         let (before, shown) = (world.cluster.clone(), format!("{body:?}"));
         let _ = world.apply_command(None, operator_bo(), body);
         for (uid, vm) in &world.cluster.vms {
-            let had = before.vms.get(uid).map(|vm| used_resources(vm)).unwrap_or_default();
+            let had = before.vms.get(uid).map_or_default(|vm| used_resources(vm));
             let may = |right| before.is_allowed(&operator_bo(), right, Some(&vm.meta.project));
             prop_assert!(before.vms.contains_key(uid) || may(Right::VmCreate), "{shown} made {uid}");
             for (right, resource) in used_resources(vm).difference(&had) {

@@ -388,7 +388,7 @@ impl World {
     ) {
         let current = self.desired_set.get(&vm);
         let epoch = match current {
-            Some(DesiredEntry::Present(..)) => current.map(|entry| entry.stamp().epoch.0).unwrap_or_default(),
+            Some(DesiredEntry::Present(..)) => current.map_or_default(|entry| entry.stamp().epoch.0),
             Some(DesiredEntry::Absent(_)) => return,
             None => {
                 self.next_epoch += 1;

@@ -39,7 +39,7 @@ async fn host_with_expired_certificate_is_recalled() {
     let world = World::up_with_liveness_percent(1, 20).await;
     world.stop("h1");
     let authority = world.lab().authority().unwrap();
-    let months_ago = Validity::for_days(SystemTime::now() - Duration::from_secs(100 * 86_400), 30);
+    let months_ago = Validity::for_days(SystemTime::now() - Duration::from_hours(100 * 24), 30);
     let expired =
         authority.issue(&Identity::new(authority.cluster(), Role::Host, "h1").unwrap(), &[], months_ago).unwrap();
     let tls = world.lab().member_dir("h1").unwrap().join("tls");

@@ -292,8 +292,7 @@ async fn add_bmc(world: &World, protocol: Protocol) -> Emulator {
     let secret = lab.state_dir().join("bmc-login");
     std::fs::write(&secret, CREDENTIALS).unwrap();
     berth(world, &format!("secret create bmc --file {}", secret.display())).await;
-    let fingerprint =
-        emulator.fingerprint.as_ref().map(|digest| format!(" --fingerprint {digest}")).unwrap_or_default();
+    let fingerprint = emulator.fingerprint.as_ref().map_or_default(|digest| format!(" --fingerprint {digest}"));
     berth(world, &format!("host bmc set h1 --url {} --secret bmc{fingerprint}", emulator.url)).await;
     emulator
 }

@@ -128,7 +128,7 @@ impl Controller {
         let since_recording = recorded_at.elapsed().unwrap_or_default();
         let clock_lag = since_recording.saturating_sub(AGE_OF_DATA);
         // Clients have the real time.
-        let validity = Validity::for_duration(recorded_at, since_recording + Duration::from_secs(86_400));
+        let validity = Validity::for_duration(recorded_at, since_recording + Duration::from_hours(24));
         let issue = |role, name: &str, sans: &[San], to: &Path| {
             fs::create_dir_all(to).unwrap();
             let identity = Identity::new(authority.cluster(), role, name).unwrap();

@@ -3,8 +3,6 @@
 //! The programs of the release wrote `VERSION/data`; `lists` is the output of its command line just before they were
 //! stopped.
 
-#![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
-
 mod controllers;
 mod hosts;
 mod replay;

@@ -363,7 +363,7 @@ impl World {
     fn check_vm_start(&mut self, number: usize, spec: &DomainSpec, lease_sent_at: u64) {
         let (vm, uid, metadata) = (spec.metadata.vm, self.hosts[number].uid, &spec.metadata);
         let state = self.latest_state();
-        let incarnation = state.info.map(|info| info.incarnation).unwrap_or_default();
+        let incarnation = state.info.map_or_default(|info| info.incarnation);
         let existing = state.vms.get(&vm).and_then(|vm| vm.assignment.clone());
         let is_placed =
             existing.as_ref().is_some_and(|existing| existing.host == uid && existing.epoch == metadata.stamp.epoch);

@@ -220,7 +220,7 @@ impl World {
     /// Whether the agent leaves the disks of this VM to the task.
     fn has_vm(&self, host: usize, task: &Task, vm: Option<VmUid>) -> bool {
         vm.is_none_or(|vm| {
-            let jobs = self.hosts[host].agent.as_ref().map(Agent::storage_jobs).unwrap_or_default();
+            let jobs = self.hosts[host].agent.as_ref().map_or_default(Agent::storage_jobs);
             jobs.get(&vm) == Some(&task.id) && self.hosts[host].machine.is_reachable()
         })
     }

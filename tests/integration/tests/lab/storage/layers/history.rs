@@ -218,7 +218,7 @@ impl History<'_> {
     }
 
     async fn revert(&self, name: &str, only: Option<usize>) {
-        let option = only.map(|disk| format!(" --volume {}", DISKS[disk])).unwrap_or_default();
+        let option = only.map_or_default(|disk| format!(" --volume {}", DISKS[disk]));
         let output = berth(self.subject.world, &format!("snapshot restore {name} --yes{option}")).await;
         assert!(!output.contains("full-copy"), "the snapshot has not stayed with its disk: {output}");
         for (disk, content) in self.subject.content.borrow_mut().iter_mut().enumerate() {
