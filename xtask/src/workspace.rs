@@ -128,7 +128,9 @@ struct DependencyKind {
 
 impl Workspace {
     pub(crate) fn read() -> Result<Self> {
-        Self::parse(&checkout::output(checkout::cargo().args(["metadata", "--format-version", "1", "--all-features"]))?)
+        // Some libraries have further dependencies on platforms for which Berth is never built.
+        let arguments = "metadata --format-version 1 --all-features --filter-platform host-tuple";
+        Self::parse(&checkout::output(checkout::cargo().args(arguments.split(' ')))?)
     }
 
     /// The member that contains a file, and the file's path in it. The innermost counts, because members are nested.
