@@ -2,8 +2,7 @@
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::stream::{Stream, TryStreamExt};
@@ -35,7 +34,7 @@ pub(crate) struct StateMachineDriver {
     membership: StoredMembership,
     snapshots: Arc<SnapshotStore>,
     applied_sender: watch::Sender<Option<u64>>,
-    has_failed: Arc<AtomicBool>,
+    failure: Arc<OnceLock<String>>,
 }
 
 impl StateMachineDriver {
@@ -47,14 +46,13 @@ impl StateMachineDriver {
     ) -> Self {
         let SnapshotMeta { last_log_id, last_membership } = meta.unwrap_or_default();
         let applied_sender = watch::Sender::new(last_log_id.map(|id| id.index));
-        let has_given_up = Arc::default();
         Self {
             state_machine: machine,
             applied: last_log_id,
             membership: last_membership,
             snapshots,
             applied_sender,
-            has_failed: has_given_up,
+            failure: Arc::default(),
         }
     }
 
@@ -63,13 +61,13 @@ impl StateMachineDriver {
         self.applied_sender.subscribe()
     }
 
-    /// Whether the state machine failed, so that reopening the member would not help.
-    pub(crate) fn failure_flag(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.has_failed)
+    /// Is set when the state machine fails, so that reopening the member would not help.
+    pub(crate) fn failure(&self) -> Arc<OnceLock<String>> {
+        Arc::clone(&self.failure)
     }
 
     fn mark_failed(&self, reason: String) -> io::Error {
-        self.has_failed.store(true, Ordering::Release);
+        self.failure.get_or_init(|| reason.clone());
         io::Error::other(reason)
     }
 

@@ -20,6 +20,7 @@ use crate::exporter::Metrics;
 use crate::local::{LeaderLocation, LocalMember};
 use crate::membership::MembershipChange;
 use crate::options::{Member, NewMember, ReadMode};
+use crate::role_changes::RoleChanges;
 use crate::slot::MemberSlot;
 use crate::status::{Leadership, LogStats, Status};
 
@@ -29,7 +30,7 @@ const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// An opened member. Cheap to clone; all clones refer to the same member.
 #[derive(Clone)]
 pub struct Handle {
-    slot: Arc<MemberSlot>,
+    pub(crate) slot: Arc<MemberSlot>,
 }
 
 impl std::fmt::Debug for Handle {
@@ -302,13 +303,11 @@ async fn retry_until_leader<T, E, F: Future<Output = Result<T, E>>>(
     stopped: impl Fn(String) -> E,
 ) -> Result<T, E> {
     let deadline = Instant::now() + time_limit;
-    let mut metrics = local.raft.server_metrics();
     loop {
         if let Some(reason) = local.stop_reason() {
             return Err(stopped(reason));
         }
-        // Marks the current value as seen: a new receiver reports everything that ever happened as a change.
-        drop(metrics.borrow_and_update());
+        let mut role = RoleChanges::of(&local.raft);
         let remaining = deadline.saturating_duration_since(Instant::now());
         let result = attempt(local.leader_location(), remaining).await;
         let pause = LEADER_RETRY_INTERVAL.min(deadline.saturating_duration_since(Instant::now()));
@@ -318,7 +317,7 @@ async fn retry_until_leader<T, E, F: Future<Output = Result<T, E>>>(
                 // attempt itself changes the other metrics, which would cause an endless loop of immediate retries. A
                 // closed channel must not cause a busy loop either.
                 let changed = async {
-                    if metrics.changed().await.is_err() {
+                    if role.next().await.is_err() {
                         std::future::pending::<()>().await;
                     }
                 };

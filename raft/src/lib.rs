@@ -34,6 +34,7 @@ mod net;
 mod offline;
 mod open;
 mod options;
+mod role_changes;
 mod runtime;
 mod slot;
 mod snapshot;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -58,14 +58,16 @@ pub(crate) struct LocalMember {
     /// Why the store counts as full; `None` while it accepts proposals.
     full_reason: Mutex<Option<String>>,
     is_full: AtomicBool,
-    /// Whether the state machine failed, so that reopening the member would not help.
-    has_state_machine_failed: Arc<AtomicBool>,
+    /// Why the state machine failed, if it did; then reopening the member would not help.
+    state_machine_failure: Arc<OnceLock<String>>,
     pub(crate) log_stats: LogStatsReader,
     store_limits: StoreLimits,
     /// Held during closing, so that concurrent calls of `close` wait until it is complete.
     closer: tokio::sync::Mutex<Option<LogCloser>>,
     /// Whether the Raft core ended without reporting a reason.
     has_ended: AtomicBool,
+    /// Whether [`Self::close`] has stopped a running Raft core.
+    was_shut_down: AtomicBool,
     /// Why the cluster excluded this member, if it did.
     exclusion_reason: Mutex<Option<String>>,
     opened_at: Instant,
@@ -98,7 +100,7 @@ pub(crate) struct LocalMemberParts {
     pub(crate) closer: LogCloser,
     pub(crate) applied: watch::Receiver<Option<u64>>,
     pub(crate) metrics_recorder: Arc<MetricsRecorder>,
-    pub(crate) has_state_machine_failed: Arc<AtomicBool>,
+    pub(crate) state_machine_failure: Arc<OnceLock<String>>,
     pub(crate) log_stats: LogStatsReader,
     pub(crate) store_limits: StoreLimits,
 }
@@ -122,8 +124,7 @@ impl LocalMember {
             closer,
             ..
         } = parts;
-        let LocalMemberParts { applied, metrics_recorder, has_state_machine_failed, log_stats, store_limits, .. } =
-            parts;
+        let LocalMemberParts { applied, metrics_recorder, state_machine_failure, log_stats, store_limits, .. } = parts;
         Self {
             id,
             raft,
@@ -139,11 +140,12 @@ impl LocalMember {
             metrics_recorder,
             full_reason: Mutex::new(None),
             is_full: AtomicBool::new(false),
-            has_state_machine_failed,
+            state_machine_failure,
             log_stats,
             store_limits,
             closer: tokio::sync::Mutex::new(Some(closer)),
             has_ended: AtomicBool::new(false),
+            was_shut_down: AtomicBool::new(false),
             exclusion_reason: Mutex::new(None),
             opened_at: Instant::now(),
             last_leader_contact_ms: AtomicU64::new(0),
@@ -162,7 +164,12 @@ impl LocalMember {
                 ServiceState::Failed("the Raft core stopped unexpectedly".to_owned())
             }
             Ok(()) => self.lock_excluded().clone().map_or(ServiceState::Running, ServiceState::Excluded),
-            Err(Fatal::Stopped) => ServiceState::Stopped,
+            Err(Fatal::Stopped) if self.was_shut_down.load(Ordering::Acquire) => ServiceState::Stopped,
+            // The core also stops like this if it misses the task that applies entries before it hears of its error.
+            Err(Fatal::Stopped) => {
+                let reason = self.state_machine_failure.get().map_or("the state machine stopped", String::as_str);
+                ServiceState::Failed(reason.to_owned())
+            }
             Err(fatal) => ServiceState::Failed(fatal.to_string()),
         }
     }
@@ -319,6 +326,9 @@ impl LocalMember {
 
     /// Stops this member; afterwards its directory can be opened again.
     pub(crate) async fn close(&self) {
+        if self.metrics().running_state.is_ok() {
+            self.was_shut_down.store(true, Ordering::Release);
+        }
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "the Raft core did not shut down cleanly");
         }
@@ -337,7 +347,7 @@ impl LocalMember {
 
     /// Whether reopening this member would not help.
     pub(crate) fn is_unrecoverable(&self) -> bool {
-        self.has_state_machine_failed.load(Ordering::Acquire)
+        self.state_machine_failure.get().is_some()
     }
 
     /// Size of the log on disk in bytes.
@@ -545,6 +555,10 @@ impl LocalMember {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => match error {
                 ChangeMembershipError::InProgress(error) => refused(RefusalKind::ChangeInProgress, error.to_string()),
+                ChangeMembershipError::UncommittedLeaderLog(_) => refused(
+                    RefusalKind::ChangeInProgress,
+                    "the leader has only just been elected; try again".to_owned(),
+                ),
                 error => refused(RefusalKind::Invalid, error.to_string()),
             },
             // The first entry may be in the log already, even if the second one failed because the leader changed.

@@ -1,6 +1,6 @@
 //! Rules for membership changes, applied to a view that only the leader has.
 //!
-//! A change is one log entry, or two with a joint configuration between them if it changes the voters. openraft ensures
+//! A change is one log entry, or two with a joint configuration between them if it changes several voters. openraft ensures
 //! that one change is committed before the next one begins; this module checks that the cluster still has a working
 //! majority afterwards. If a leader fails during a change, the next leader completes it ([`next_maintenance`]).
 
@@ -217,7 +217,7 @@ fn decide_promote(view: &LeaderView, id: u64) -> Result<ChangeDecision, Refusal>
     let member_info = view.find_member(id)?;
     let (member, name) = (member_info.info.to_member(id), &member_info.info.name);
     if view.voters.contains(&id) {
-        // During a joint change the promotion is not complete.
+        // The promotion is complete only when it is committed.
         return Ok(view.change_in_progress().map_or(ChangeDecision::Done(member), ChangeDecision::Wait));
     }
     if member_info.has_lost_data {

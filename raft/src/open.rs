@@ -116,8 +116,8 @@ pub(crate) async fn start_raft_core(
         StoreLimits { data_dir, max_store_bytes: options.max_store_bytes, min_free_bytes: options.min_free_bytes };
     let LoadedMember { machine, snapshots, log, closer, is_new } = loaded;
     let start_failed = |reason: String| OpenError::StartFailed { id, reason };
-    let (applied, has_state_machine_failed, log_stats) =
-        (machine.watch_applied_index(), machine.failure_flag(), log.stats_reader());
+    let (applied, state_machine_failure, log_stats) =
+        (machine.watch_applied_index(), machine.failure(), log.stats_reader());
     let peers = Arc::new(Peers::new(connector));
     let factory = PeerClientFactory { peers: Arc::clone(&peers) };
     let raft = Raft::new(id, Arc::new(config), factory, log, machine)
@@ -150,7 +150,7 @@ pub(crate) async fn start_raft_core(
         closer,
         applied,
         metrics_recorder: Arc::clone(&slot.metrics_recorder),
-        has_state_machine_failed,
+        state_machine_failure,
         log_stats,
         store_limits,
     })));
@@ -236,10 +236,8 @@ fn config(options: &Options) -> Result<Config, OpenError> {
         // snapshot costs.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: snapshots.entries_kept,
-        // Entries that are still in the log are sent as entries, however many there are.
-        replication_lag_threshold: u64::MAX / 2,
         backoff: Some(RECONNECT_BACKOFF.to_owned()),
-        // A leader that can send but receives no responses stops its heartbeats, so that the others can elect a leader
+        // A leader that can send but receives no responses stops sending, so that the others can elect a leader
         // that they can respond to.
         quorum_loss_probe_interval: Some(
             millis(timing.election_timeout_range.1).saturating_mul(2).saturating_add(QUORUM_PROBE_MARGIN_MS),

@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use openraft::Instant as _;
-use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -12,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::local::{LocalMember, SILENCE_LIMIT};
 use crate::maintenance;
 use crate::metrics::MetricsRecorder;
+use crate::role_changes::RoleChanges;
 use crate::status::{Leadership, MemberStatus, ServiceState, Status, VotingRole, Warning, millis};
 use crate::types::RaftMetrics;
 
@@ -166,9 +166,10 @@ impl MemberSlot {
 
 /// Publishes changes of the leadership until the Raft core ends.
 async fn watch_leadership(slot: Arc<MemberSlot>, local: Arc<LocalMember>) {
-    let mut metrics = local.raft.server_metrics();
+    let mut changes = RoleChanges::of(&local.raft);
+    slot.publish_leadership(&local);
     // The loss of a majority is detected by time, not by a change of the metrics.
-    while let Ok(Ok(())) | Err(_) = timeout(SILENCE_LIMIT / 4, metrics.changed()).await {
+    while let Ok(Ok(())) | Err(_) = timeout(SILENCE_LIMIT / 4, changes.next()).await {
         slot.publish_leadership(&local);
     }
     local.mark_ended();

@@ -155,7 +155,7 @@ fn syntax_error_says_what_to_write() {
     hint: write `field: value`
     6:5: a bracket or a comma is missing or misplaced, after metadata.labels.app
     hint: close each [ and {, and put commas between their entries
-    8:3: a quote is missing or misplaced, after spec.image
+    7:10: a quote is missing or misplaced, after spec.image
     hint: put the whole value between two quotes of the same kind
     7:10: a value cannot start with this character, after spec.image
     hint: put the value in quotes, such as '*'

@@ -24,7 +24,7 @@ use crate::snapshot::{Snapshot, SnapshotFile};
 use crate::types::{MemberInfo, Types, Vote};
 
 /// How long a member may take to respond to an append request before its stream is closed and reopened. Longer than a
-/// barrier on a slow disk, and shorter than an operator would wait. The leader's lease does not depend on it.
+/// barrier on a slow disk, and shorter than an operator would wait. The next heartbeat to the member waits as long.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Creates a [`PeerClient`] for each member.
@@ -117,13 +117,12 @@ fn describe(status: &Status) -> String {
     format!("{}: {}", status.code(), status.message())
 }
 
-/// Applies openraft's timeout to a call.
+/// Applies the timeout that openraft names, and leaves to the transport.
 async fn call_with_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     option: &RPCOption,
     observer: &PeerObserver,
 ) -> Result<T, RpcError> {
-    // openraft gives up at the hard limit, and would not learn the reason.
     match timeout(option.soft_ttl(), call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(observer.record_failure(&status)),
@@ -157,8 +156,6 @@ impl RaftNetworkV2<Types> for PeerClient {
         let mut client = self.client(ChannelKind::Control);
         let (belief, observer) = (self.belief(), self.observer());
         Box::pin(async move {
-            // openraft pauses after an error before it produces the next request. So wait for the first request before
-            // connecting: otherwise the pause would be skipped, and a dead member would be called in a busy loop.
             let mut input = input;
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
             // All requests of a stream have the same leader and the same vote.

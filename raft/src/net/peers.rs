@@ -80,7 +80,7 @@ impl Peers {
         let _ = self.server_metrics.set(book);
     }
 
-    /// The current address of a member. openraft itself keeps the address from its first call.
+    /// The current address of a member.
     pub(crate) fn member_info(&self, member: u64) -> Option<MemberInfo> {
         let book = self.server_metrics.get()?.borrow_watched();
         book.membership_config.membership().get_node(&member).cloned()

@@ -110,3 +110,21 @@ async fn shutdown_stops_waiting_for_the_disk() {
     propose(&again, "mine").await.unwrap();
     again.shutdown().await;
 }
+
+/// The core stops in this way when it finds the task that applies entries gone.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_reopens_after_its_core_stops_unasked() {
+    let root = tempfile::tempdir().unwrap();
+    let (handle, ..) = open_supervised_member(root.path()).await;
+    propose(&handle, "kept").await.unwrap();
+    let mut leadership = handle.leadership();
+    let old_term = leadership.wait_for(|now| now.is_leader).await.unwrap().term;
+    let local = handle.slot.local_member();
+    local.raft.shutdown().await.unwrap();
+    assert_eq!(local.state(&local.metrics()), ServiceState::Failed("the state machine stopped".to_owned()));
+    drop(local);
+    let reopened = leadership.wait_for(|now| now.is_leader && now.term > old_term);
+    tokio::time::timeout(TEST_TIMEOUT, reopened).await.unwrap().unwrap();
+    propose(&handle, "again").await.unwrap();
+    handle.shutdown().await;
+}
