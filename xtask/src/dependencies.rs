@@ -12,6 +12,7 @@ use anyhow::{Context, Result};
 
 use crate::checkout::{self, Locked};
 use crate::lab;
+use crate::workspace::Workspace;
 
 /// Directory in the cache; the script `x` reads its subdirectory `target`.
 const PART: &str = "dependencies";
@@ -51,37 +52,29 @@ pub(crate) fn keep(turns: &str) -> Result<()> {
     Ok(())
 }
 
-/// Copies what a profile has built, without the workspace's crates. Cargo removes by name: if a test program has the name of a
-/// dependency, the dependency is removed too.
+/// Copies what a profile has built, without the workspace's crates.
 pub(crate) fn copy(profile: &str, to: &Path) -> Result<()> {
-    let (target, copied) = (lab::target(), to.join(profile));
-    let built = target.join(profile);
-    if !built.join("deps").exists() {
+    let target = lab::target();
+    // Cargo keeps all that it has built of a package in a directory with the package's name.
+    let (built, copied) = (target.join(profile).join("build"), to.join(profile).join("build"));
+    if !built.exists() {
         return Ok(());
     }
+    let workspace = Workspace::read()?;
     // Cargo's own lock, so that no build changes the files meanwhile.
-    let lock = fs::File::create(built.join(".cargo-lock"))?;
+    let lock = fs::File::create(target.join(profile).join(".cargo-build-lock"))?;
     lock.lock().with_context(|| format!("cannot lock {}", built.display()))?;
-    fs::create_dir_all(copied.join("deps"))?;
+    fs::create_dir_all(&copied)?;
     let copy_into = |dir: &Path, files: &[PathBuf]| checkout::output(Command::new("cp").arg("-a").args(files).arg(dir));
-    copy_into(&copied, &[built.join(".fingerprint"), built.join("build")])?;
     if target.join("CACHEDIR.TAG").exists() {
         copy_into(to, &[target.join("CACHEDIR.TAG")])?;
     }
-    // Programs and the workspace's libraries are most of the bytes, and would only be removed again.
-    let is_dependency = |file: &PathBuf| {
-        let name = file.file_name().unwrap_or_default().to_string_lossy();
-        file.extension().is_some_and(|extension| extension != "o") && !name.contains("berth_")
-    };
-    let files = fs::read_dir(built.join("deps"))?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
-    for part in files.into_iter().filter(is_dependency).collect::<Vec<_>>().chunks(FILES_PER_COMMAND) {
-        copy_into(&copied.join("deps"), part)?;
+    let mut packages = fs::read_dir(&built)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    packages.retain(|package| !workspace.members.keys().any(|member| package.ends_with(member)));
+    for part in packages.chunks(FILES_PER_COMMAND) {
+        copy_into(&copied, part)?;
     }
-    drop(lock);
-
-    let name = if profile == "debug" { "dev" } else { profile };
-    let clean = ["clean", "--quiet", "--workspace", "--profile", name, "--target-dir"];
-    checkout::run(checkout::cargo().args(clean).arg(to))
+    Ok(())
 }
 
 /// Everything that the built dependencies depend on: their versions, features and profiles, and the compiler.

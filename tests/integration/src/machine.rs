@@ -19,16 +19,16 @@ pub struct GuestImage {
     pub virtual_size: u64,
 }
 
-/// The directory in which cargo puts programs: the parent of the tests' directory, or the directory of this program.
+/// The directory in which cargo puts programs. For a test that was copied elsewhere, it is the directory of the copy.
 ///
 /// # Panics
 /// If the path of this program is unknown.
 pub fn program_dir() -> PathBuf {
     let own = std::env::current_exe().expect("the path of this program is known");
     let dir = own.parent().expect("a program is in a directory");
-    let is_of_tests = dir.file_name().is_some_and(|name| name == "deps");
-    let dir = if is_of_tests { dir.parent() } else { Some(dir) };
-    dir.expect("cargo puts tests into a subdirectory of the programs' directory").to_owned()
+    // Cargo puts a test into `build/PACKAGE/HASH/out` below the programs.
+    let build_dir = dir.ancestors().nth(3).filter(|above| above.ends_with("build") && dir.ends_with("out"));
+    build_dir.and_then(Path::parent).unwrap_or(dir).to_owned()
 }
 
 /// Path of a program of Berth.

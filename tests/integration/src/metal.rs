@@ -92,18 +92,18 @@ pub async fn wait_for_watchdog_reset() {
 
 /// Prepares the shared directory: the programs, the image `probe` for guests, and the script to run.
 fn prepare_shared_dir(given: &Path, test: &str) {
-    fs::create_dir_all(given.join("deps")).expect("a new directory is writable");
+    fs::create_dir_all(given).expect("a new directory is writable");
     for name in ["berth", "berth-controller", "berth-hostd"] {
         fs::hard_link(machine::program_path(name), given.join(name)).expect("links stay on one file system");
     }
     let own = std::env::current_exe().expect("the path of this program is known");
-    fs::hard_link(own, given.join("deps/test")).expect("links stay on one file system");
+    fs::hard_link(own, given.join("test")).expect("links stay on one file system");
     let probe = machine::image("probe");
     fs::copy(&probe.path, given.join("probe.qcow2")).expect("the image is readable");
     let probe = GuestImage { path: PathBuf::from(SHARED_DIR).join("probe.qcow2"), ..probe };
     let probe = serde_json::to_string(&probe).expect("it contains only texts and a number");
     let run = format!(
-        "#!/bin/sh\nexport {INSIDE_MACHINE_ENV_VAR}=1 BERTH_IMAGE_PROBE='{probe}'\nexec {SHARED_DIR}/deps/test --exact {test} --nocapture\n"
+        "#!/bin/sh\nexport {INSIDE_MACHINE_ENV_VAR}=1 BERTH_IMAGE_PROBE='{probe}'\nexec {SHARED_DIR}/test --exact {test} --nocapture\n"
     );
     fs::write(given.join("run"), run).expect("a new directory is writable");
     fs::set_permissions(given.join("run"), fs::Permissions::from_mode(0o755)).expect("this process owns the file");

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use berth_integration::request;
-use berth_integration::{Api, Cli, Domain, World, error_code, print_duration, wait_until};
+use berth_integration::{Api, Cli, Domain, World, error_code, print_duration, program_path, wait_until};
 use berth_proto::v1;
 
 use crate::{DOMAIN_CHANGE_TIMEOUT, status, uid};
@@ -15,9 +15,7 @@ const HOST_RECONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Runs `berth-controller` with these arguments; returns its exit code and all output.
 fn run_controller(arguments: &[&str]) -> (Option<i32>, String) {
-    let test = std::env::current_exe().unwrap();
-    let program = test.parent().and_then(Path::parent).unwrap().join("berth-controller");
-    let output = Command::new(program).args(arguments).output().unwrap();
+    let output = Command::new(program_path("berth-controller")).args(arguments).output().unwrap();
     let printed = [output.stdout, output.stderr].concat();
     (output.status.code(), String::from_utf8_lossy(&printed).into_owned())
 }
