@@ -36,6 +36,8 @@ pub(super) struct Pools {
     next_round_at: Millis,
     /// When the state last got the answer of each host.
     answered_at: BTreeMap<HostUid, Millis>,
+    /// The hosts whose last answer was left out by [`Self::waits_for_next_round`].
+    postponed: BTreeSet<HostUid>,
 }
 
 #[derive(PartialEq, Eq, Default)]
@@ -61,6 +63,8 @@ struct Round {
     /// Who is asked to write into which pool, one after the other. The first success drops the other writers of its pool.
     writers: VecDeque<(Pool, HostUid)>,
     readers: VecDeque<HostUid>,
+    /// The hosts that did not answer when they were to write into a pool that they have never checked.
+    missed_writers: BTreeSet<HostUid>,
     /// By shared pool.
     answers: BTreeMap<Uid, Vec<Answer>>,
     /// Calls and proposals without a reply.
@@ -119,7 +123,14 @@ impl Duty for Pools {
         let readers = inputs.alive_hosts.iter().filter(|host| !self.answered_at.contains_key(host)).copied().collect();
         self.inputs = inputs;
         self.continue_round(
-            Round { view: view.clone(), writers, readers, answers: BTreeMap::new(), in_flight: 0 },
+            Round {
+                view: view.clone(),
+                writers,
+                readers,
+                missed_writers: BTreeSet::new(),
+                answers: BTreeMap::new(),
+                in_flight: 0,
+            },
             step,
         );
     }
@@ -130,6 +141,9 @@ impl Duty for Pools {
             // The timer of an earlier round.
             Event::RoundDue => return self.round = Some(round),
             Event::Written { pool, host, value, answer } => {
+                if matches!(answer, Err(CallError::Failed(_))) && round.view.pool_on_host(&pool, host.uid()).is_none() {
+                    round.missed_writers.insert(host.uid());
+                }
                 if let Ok([state]) = answer.as_deref()
                     && self.proofs.record_write(&pool, &host, value, state)
                 {
@@ -139,6 +153,7 @@ impl Duty for Pools {
             Event::Probed { host, known, answer } => {
                 round.note_answers(host.uid(), &known, answer.as_deref().unwrap_or_default(), step.now);
                 match pool_states(&round.view, known, answer) {
+                    Ok(_) if self.waits_for_next_round(&round, host.uid()) => {}
                     Ok(pools) => round.in_flight += usize::from(self.commit_if_changed(host.uid(), pools, step)),
                     Err(error) => tracing::debug!(host = %host.meta.name, "cannot check the pools of a host: {error}"),
                 }
@@ -203,6 +218,15 @@ impl Pools {
         step.call(host, HostCall::ProbePools(probes, reply));
     }
 
+    /// A daemon that starts between the two phases has missed its turn to write. `berth pool create` would fail with the result
+    /// of that round. Never true twice in a row, so that a host that answers no such call still gets its state.
+    fn waits_for_next_round(&mut self, round: &Round, host: HostUid) -> bool {
+        let has_waited = self.postponed.remove(&host);
+        let waits = !has_waited && round.missed_writers.contains(&host);
+        self.postponed.extend(waits.then_some(host));
+        waits
+    }
+
     /// Returns whether it has proposed.
     fn commit_if_changed(&mut self, host: HostUid, pools: Vec<(Uid, PoolOnHost)>, step: &mut Step<'_, Event>) -> bool {
         let stored = step.view.storage.pools_on_hosts.get(&host).map_or(&[][..], |stored| stored);
@@ -245,3 +269,6 @@ fn pool_states(
     };
     Ok(view.pools().zip(known).filter_map(state_of).collect())
 }
+
+#[cfg(test)]
+mod tests;
