@@ -40,7 +40,8 @@ pub struct ObservedDomain {
     /// The image in each CD drive; meaningless if the domain does not run.
     pub cds: Vec<Option<Sha256Digest>>,
     pub live_settings: crate::device::LiveSettings,
-    /// Whether it was checked since the start how far the domain runs as defined; meaningless if the domain does not run.
+    /// Whether it was checked since the start how far the domain runs as defined. The definition keeps this until the next
+    /// start replaces it, so in a stopped domain it proves a run.
     pub is_verified: bool,
     /// Whether a migration has paused the domain: it has not arrived yet, or it has left.
     pub is_held_by_migration: bool,

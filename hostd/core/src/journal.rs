@@ -115,18 +115,24 @@ impl VmJournal {
         self
     }
 
-    /// Records a run that no scan showed, if the domain tells how it ended.
+    /// Records a run that no scan showed, if the domain proves it.
     fn record_missed_run(&mut self, domain: &ObservedDomain, ended: StopReason) {
+        // An older copy of the ledger may lack the start that succeeded after these failures.
+        let knows_only_failures = !self.may_have_run && matches!(self.run_state, RunState::Stopped { .. });
         let ran = match ended {
             StopReason::GuestShutdown | StopReason::Crashed | StopReason::Panicked => true,
-            StopReason::NeverStarted | StopReason::Asked | StopReason::StartFailed | StopReason::Unknown => false,
+            // A failed start leaves a definition too, but not a verified one.
+            StopReason::NeverStarted | StopReason::Asked | StopReason::StartFailed | StopReason::Unknown => {
+                knows_only_failures && domain.is_verified
+            }
         };
         let is_changed = match self.run_state {
             RunState::Never => true,
             RunState::Running { .. } => false,
             // This is a new run of which only the end was seen. The end of the earlier run is already known.
             RunState::Stopped { reason, .. } => {
-                domain.metadata.restart_count > self.last_restart_count
+                knows_only_failures
+                    || domain.metadata.restart_count > self.last_restart_count
                     || (ended == StopReason::Panicked && reason != ended)
             }
         };
@@ -292,6 +298,27 @@ mod tests {
         let observed = older.after_scan(Some(&down), false, now_at_seconds(1));
         assert_eq!(observed.last_restart_count, 3);
         assert_eq!(observed.clone().after_scan(Some(&down), false, now_at_seconds(2)), observed);
+    }
+
+    #[test]
+    fn domain_proves_a_run_after_failed_starts() {
+        let failed = VmJournal { last_restart_count: 3, ..VmJournal::default() }.after_failed_start(now_at_seconds(0));
+        for (reason, is_verified) in [(StopReason::Unknown, true), (StopReason::GuestShutdown, false)] {
+            let down = ObservedDomain { is_verified, ..observed_domain(DomainState::Stopped(reason)) };
+            let after = failed.clone().after_scan(Some(&down), false, now_at_seconds(1));
+            let history = RunHistory { last_started_run: 3, has_started: true, stop_reason: Some(reason) };
+            assert_eq!(after.run_history(), history);
+            assert_eq!(after.clone().after_scan(Some(&down), false, now_at_seconds(2)), after);
+        }
+    }
+
+    #[test]
+    fn definition_of_a_failed_start_is_no_run() {
+        let failed = VmJournal::default().after_failed_start(now_at_seconds(0));
+        for reason in [StopReason::StartFailed, StopReason::Unknown] {
+            let down = ObservedDomain { is_verified: false, ..observed_domain(DomainState::Stopped(reason)) };
+            assert_eq!(failed.clone().after_scan(Some(&down), false, now_at_seconds(1)), failed);
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use berth_host::backend::BackendError;
+use berth_host::backend::{BackendError, ObservedDomain};
 use berth_host::device::ObservedDevice;
 use berth_host::shared_cpus::CpuAffinity;
 use berth_libvirt::inspect::{BalloonFacts, DomainFacts, NicFacts};
@@ -33,13 +33,12 @@ use host::{Tap, TestLibvirt, TestVm, node_pages, read_until};
 /// Much longer than any operation takes, even on a busy machine. Only a failing test waits this long.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
+fn current_domain(vm: &TestVm) -> Option<ObservedDomain> {
+    vm.backend.scan().unwrap().into_iter().find(|observed| observed.metadata.vm == vm.uid())
+}
+
 fn current_state(vm: &TestVm) -> Option<DomainState> {
-    vm.backend
-        .scan()
-        .unwrap()
-        .into_iter()
-        .find(|observed| observed.metadata.vm == vm.uid())
-        .map(|observed| observed.state)
+    current_domain(vm).map(|observed| observed.state)
 }
 
 fn reason_and_message(error: BackendError) -> (&'static str, String) {
@@ -388,8 +387,11 @@ fn failed_start_reports_reason() {
     let error = vm.backend.start(&vm.spec, &files, &host.capabilities).unwrap_err();
     assert!(matches!(reason_and_message(error), ("StartFailed", reason) if reason.contains("missing.qcow2")));
     assert!(matches!(current_state(&vm), Some(DomainState::Stopped(_))));
+    assert!(!current_domain(&vm).unwrap().is_verified, "the definition proves no run");
     vm.start();
     assert_eq!(current_state(&vm), Some(DomainState::Running), "a failed start does not prevent the next one");
+    vm.backend.force_off(vm.uid()).unwrap();
+    assert!(current_domain(&vm).unwrap().is_verified, "the definition proves the run");
 }
 
 #[test]
