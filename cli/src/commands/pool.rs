@@ -22,6 +22,8 @@ use crate::render;
 
 /// Hosts check a new pool within a few seconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The list of all hosts is large, and it takes three missed heartbeats until one is suspect.
+const LIVENESS_INTERVAL: Duration = Duration::from_secs(3);
 /// Like the default of `berth pool create`.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Many hosts usually have the same problem, and `berth pool show` lists all.
@@ -268,12 +270,15 @@ async fn wait_for_hosts(
     failure: Failure,
 ) -> Result<PoolView, Failure> {
     session.require_fresh_reads();
-    let (hosts, _) = none_if_rejected(host::list::fetch(session).await)?.unwrap_or_default();
-    let offline: BTreeSet<_> =
-        hosts.iter().filter(|host| host.status.liveness != "Alive").map(|host| &host.metadata.name).collect();
+    let mut offline = offline_hosts(session).await?;
     let started = Instant::now();
+    let mut listed_at = started;
     let pool = loop {
         let pool = get(session, name).await?;
+        // A host may die meanwhile. While no host has the pool, waiting is better than failing for a short silence.
+        if pool.status.ready_hosts > 0 && listed_at.elapsed() >= LIVENESS_INTERVAL {
+            (offline, listed_at) = (offline_hosts(session).await?, Instant::now());
+        }
         let is_being_read = pool.status.being_read && pool.status.ready_hosts > 0;
         if !is_being_read && pool.status.hosts.iter().all(|host| host.checked || offline.contains(&host.host))
             || started.elapsed() >= timeout
@@ -296,6 +301,12 @@ async fn wait_for_hosts(
             .print_warning(&format!("pool {name} is still being read, so not all its backups are listed yet"));
     }
     Ok(pool)
+}
+
+/// Names of the hosts that are not alive; none if the caller may not list hosts.
+async fn offline_hosts(session: &mut Session<'_>) -> Result<BTreeSet<String>, Failure> {
+    let (hosts, _) = none_if_rejected(host::list::fetch(session).await)?.unwrap_or_default();
+    Ok(hosts.into_iter().filter(|host| host.status.liveness != "Alive").map(|host| host.metadata.name).collect())
 }
 
 /// A controller of release 0.3 ignores the field.

@@ -260,6 +260,16 @@ fn running_vm_shows_threads_and_pages() {
 }
 
 #[test]
+fn stopped_vm_that_runs_once_awaits_no_start() {
+    let mut view = berth_view::VmView::from(running_vm());
+    view.status.stopped = true;
+    for (strategy, words) in [("Once", "Once, stopped for good"), ("Manual", "Manual, stopped until it is started")] {
+        view.spec.run_strategy = strategy.to_owned();
+        assert!(vm::show(&view, style()).contains(words), "{words}");
+    }
+}
+
+#[test]
 fn pending_vm_shows_reason_of_each_host() {
     assert_snapshot!(vm::show(&pending_vm().into(), style()), @r"
     Name:      web-2

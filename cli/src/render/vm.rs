@@ -209,7 +209,11 @@ pub(crate) fn show(vm: &VmView, style: Style) -> String {
 fn run_strategy(vm: &VmView) -> String {
     let mut words = vm.spec.run_strategy.clone();
     if vm.status.stopped {
-        words.push_str(", stopped until it is started");
+        words.push_str(if vm.spec.run_strategy == "Once" {
+            ", stopped for good"
+        } else {
+            ", stopped until it is started"
+        });
     }
     if vm.status.paused {
         words.push_str(", paused until it is resumed");

@@ -7,6 +7,7 @@ mod full_pool;
 pub(crate) mod guest;
 mod layers;
 mod lost_disk;
+mod new_pool;
 mod one_writer;
 mod ova;
 mod recovery;
