@@ -482,3 +482,8 @@ fn deleted_founder_that_returns_does_not_disturb_the_restore() {
 fn worker_that_is_outdated_at_the_end_of_its_join_is_drained() {
     expect(run_random(7_006_707));
 }
+
+#[test]
+fn new_leader_removes_the_old_nodes_of_a_restore() {
+    expect(run_random(847_408_285));
+}

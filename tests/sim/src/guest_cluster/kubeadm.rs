@@ -213,6 +213,12 @@ impl Model {
             .collect()
     }
 
+    /// Whether the API server behind the load balancer lists nodes that are not those of this cluster.
+    pub(crate) fn has_unknown_nodes(&self, cluster: &GuestCluster) -> bool {
+        let mut listed = self.balanced().into_iter().flat_map(|position| self.clusters[position].nodes.keys());
+        listed.any(|name| cluster.nodes.iter().all(|node| node.name.as_str() != name))
+    }
+
     /// For a cluster that is called ready.
     pub(crate) fn check_against(&self, cluster: &GuestCluster) -> Result<(), String> {
         let balanced: Vec<_> = self.balanced().into_iter().collect();

@@ -87,6 +87,9 @@ fn run_in(simulation: &mut Simulation, work: Work, faults: &[(usize, Fault)]) ->
     simulation.run_until_ready()?;
     let steps = simulation.end_faults();
     simulation.run_until_ready()?;
+    if work == Work::Restore {
+        simulation.wait_for_removal_of_old_nodes()?;
+    }
     simulation.check_guest()?;
     if faults.is_empty() {
         let status = simulation.status()?;

@@ -43,6 +43,8 @@ const TICK: u64 = 1500;
 const DRAIN_TIMEOUT: u64 = 120_000;
 /// Enough for two nodes that do not join in time.
 const DEADLINE: u64 = 3_600_000;
+/// Enough for a survey of an idle cluster and the calls that follow it, in milliseconds.
+const REMOVAL_TIME: u64 = 30_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
@@ -296,6 +298,16 @@ impl Simulation {
             }
             self.tick()?;
         }
+    }
+
+    /// A restore brings back the nodes of its backup. The leader removes those that are gone only after `replace_after`, and a new
+    /// leader waits again, so a cluster may be ready with them for a while. Does not wait if there are none.
+    pub(super) fn wait_for_removal_of_old_nodes(&mut self) -> Result<(), String> {
+        let deadline = self.now + self.guest_cluster()?.spec.replace_after.0 + REMOVAL_TIME;
+        while self.now < deadline && self.port.model().has_unknown_nodes(self.guest_cluster()?) {
+            self.tick()?;
+        }
+        Ok(())
     }
 
     /// Compares a cluster that is called ready with the model (invariant: Ready means verified).
