@@ -213,14 +213,20 @@ impl Model {
             .collect()
     }
 
-    /// Whether the API server behind the load balancer lists nodes that are not those of this cluster.
-    pub(crate) fn has_unknown_nodes(&self, cluster: &GuestCluster) -> bool {
-        let mut listed = self.balanced().into_iter().flat_map(|position| self.clusters[position].nodes.keys());
-        listed.any(|name| cluster.nodes.iter().all(|node| node.name.as_str() != name))
+    /// The nodes that the API server behind the load balancer lists, and that are not those of this cluster.
+    pub(crate) fn unknown_nodes(&self, cluster: &GuestCluster) -> Vec<String> {
+        let listed = self.balanced().into_iter().flat_map(|position| self.clusters[position].nodes.keys());
+        listed.filter(|name| cluster.nodes.iter().all(|node| node.name.as_str() != *name)).cloned().collect()
     }
 
     /// For a cluster that is called ready.
     pub(crate) fn check_against(&self, cluster: &GuestCluster) -> Result<(), String> {
+        self.check_apart_from_unknown_nodes(cluster)?;
+        let unknown = self.unknown_nodes(cluster);
+        if unknown.is_empty() { Ok(()) } else { Err(format!("it is called ready, but also lists {unknown:?}")) }
+    }
+
+    pub(crate) fn check_apart_from_unknown_nodes(&self, cluster: &GuestCluster) -> Result<(), String> {
         let balanced: Vec<_> = self.balanced().into_iter().collect();
         let [position] = balanced[..] else {
             return Err(format!("the load balancer leads to the clusters {balanced:?}"));
@@ -234,7 +240,7 @@ impl Model {
         };
         let is_as_specified = nodes.len() == cluster.spec.node_count() as usize
             && nodes.iter().all(|node| works(&node.vm) && guest.nodes.contains_key(node.name.as_str()))
-            && guest.nodes.len() == nodes.len()
+            && guest.nodes.len() == nodes.len() + self.unknown_nodes(cluster).len()
             && guest.members.len() == cluster.spec.control_plane.count as usize
             && guest.holders.iter().eq(cluster.requests.holders.keys())
             && guest.has_addons;

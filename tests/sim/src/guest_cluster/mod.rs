@@ -88,9 +88,10 @@ fn run_in(simulation: &mut Simulation, work: Work, faults: &[(usize, Fault)]) ->
     let steps = simulation.end_faults();
     simulation.run_until_ready()?;
     if work == Work::Restore {
-        simulation.wait_for_removal_of_old_nodes()?;
+        simulation.check_restored_guest()?;
+    } else {
+        simulation.check_guest()?;
     }
-    simulation.check_guest()?;
     if faults.is_empty() {
         let status = simulation.status()?;
         let members =

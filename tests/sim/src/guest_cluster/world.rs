@@ -32,7 +32,7 @@ use berth_state::testing::network::{create_object, pool};
 use berth_state::testing::{World, create_image_command, report_host_command};
 use berth_state::{Body, Cluster, CommandAnswer, ObjectVersions, Precondition};
 
-use super::kubeadm::{BROKEN_IMAGE, IMAGE_WITHOUT_SCHEDULER, NodeScript, Port};
+use super::kubeadm::{BROKEN_IMAGE, IMAGE_WITHOUT_SCHEDULER, Model, NodeScript, Port};
 
 /// One more than the control plane has during an upgrade, and as many as it has when it is scaled up.
 pub const HOSTS: u32 = 5;
@@ -300,22 +300,27 @@ impl Simulation {
         }
     }
 
-    /// A restore brings back the nodes of its backup. The leader removes those that are gone only after `replace_after`, and a new
-    /// leader waits again, so a cluster may be ready with them for a while. Does not wait if there are none.
-    pub(super) fn wait_for_removal_of_old_nodes(&mut self) -> Result<(), String> {
-        let deadline = self.now + self.guest_cluster()?.spec.replace_after.0 + REMOVAL_TIME;
-        while self.now < deadline && self.port.model().has_unknown_nodes(self.guest_cluster()?) {
-            self.tick()?;
-        }
-        Ok(())
-    }
-
     /// Compares a cluster that is called ready with the model (invariant: Ready means verified).
     pub fn check_guest(&self) -> Result<(), String> {
+        self.check_guest_with(Model::check_against)
+    }
+
+    /// A restore brings back the nodes of its backup. The leader removes those that are gone only after `replace_after`, and a new
+    /// leader waits again, so a cluster may be ready with them for a while. All else must hold at once, and during that wait.
+    pub(super) fn check_restored_guest(&mut self) -> Result<(), String> {
+        let deadline = self.now + self.guest_cluster()?.spec.replace_after.0 + REMOVAL_TIME;
+        while self.now < deadline && !self.port.model().unknown_nodes(self.guest_cluster()?).is_empty() {
+            self.check_guest_with(Model::check_apart_from_unknown_nodes)?;
+            self.tick()?;
+        }
+        self.check_guest()
+    }
+
+    fn check_guest_with(&self, compare: fn(&Model, &GuestCluster) -> Result<(), String>) -> Result<(), String> {
         if self.holders_behind_balancer().len() != self.guest_cluster()?.spec.control_plane.count as usize {
             return Err(format!("the load balancer does not select each API server: {:?}", self.status()));
         }
-        let difference = self.port.model().check_against(self.guest_cluster()?);
+        let difference = compare(&self.port.model(), self.guest_cluster()?);
         difference.map_err(|difference| format!("{difference}: {:?}", self.status()))
     }
 
