@@ -82,6 +82,11 @@ impl VolumeGroup {
     /// The state of a new pool on a host that reaches its LUNs.
     pub const NOT_CREATED: &str = "it is being prepared: its volume group does not exist yet";
 
+    /// Whether erased volumes still wait for their removal.
+    pub fn has_removal(&self) -> bool {
+        self.changes.iter().any(|change| matches!(change, GroupChange::Remove(_)))
+    }
+
     /// Without a hyphen, which the device mapper would double.
     pub fn name(pool: Uid) -> String {
         format!("berth_{pool}")

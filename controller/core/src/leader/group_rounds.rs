@@ -110,8 +110,10 @@ impl Round {
             }
             GroupWork::Turn { .. } => return propose(uid, GroupCommand::EndUnknownTurn, Event::Ended, step),
         }
-        let Some(host) = self.hosts.front().and_then(|host| view.hosts.get(host)).filter(|host| view.runs_tasks(host))
-        else {
+        // A host that is new or has rebooted would erase the volumes of the last round again, while their extents are freed.
+        let must_wait = matches!(self.work, GroupWork::Erase { .. }) && pool.group.has_removal();
+        let host = self.hosts.front().and_then(|host| view.hosts.get(host));
+        let Some(host) = host.filter(|host| view.runs_tasks(host) && !must_wait) else {
             return step.after(RETRY_DELAY, (uid, Event::Ready));
         };
         let work = Work::Group { pool: pool.to_ref(), boot: host.boot.clone(), work: self.work.clone() };
@@ -139,3 +141,6 @@ impl Round {
 fn propose(pool: Uid, command: GroupCommand, next: Event, step: &mut Step<'_, (Uid, Event)>) {
     step.propose(vec![StorageCommand::Group { pool, command }.into()], move |_| (pool, next));
 }
+
+#[cfg(test)]
+mod tests;
