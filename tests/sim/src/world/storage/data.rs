@@ -236,7 +236,12 @@ impl World {
         let used: Vec<_> = state.all_files().chain(boot_disks).filter_map(|file| self.key_of(&file)).collect();
         let is_forgotten =
             |file: &FileKey| file.host.is_some_and(|host| self.storage.expectations.given_up_hosts.contains(&host));
-        let leftover = self.storage.files.keys().find(|file| !used.contains(file) && !is_forgotten(file));
+        // A disk that a migration has left on its dead source keeps the layers of the snapshots that have gone to the target.
+        let former_disks = state.volumes.values().filter(|volume| volume.meta.name.as_str().starts_with("former-"));
+        let former_trees: Vec<_> = former_disks.filter_map(|volume| volume.storage.tree).collect();
+        let is_part_of_former_disk = |file: &FileKey| file.sealed_in.is_some_and(|tree| former_trees.contains(&tree));
+        let mut unused = self.storage.files.keys().filter(|file| !used.contains(file));
+        let leftover = unused.find(|file| !is_forgotten(file) && !is_part_of_former_disk(file));
         leftover.filter(|_| self.restored_at == 0).map(|file| format!("nothing refers to {file:?}"))
     }
 }
