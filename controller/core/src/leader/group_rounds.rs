@@ -11,6 +11,7 @@ use berth_state::storage::{GroupCommand, StorageCommand};
 
 use super::duty::{Duty, Step};
 use super::group_turns::choose_host;
+use super::request::Proposed;
 use crate::ports::CallError;
 use crate::storage::limit_text;
 
@@ -139,7 +140,9 @@ impl Round {
 }
 
 fn propose(pool: Uid, command: GroupCommand, next: Event, step: &mut Step<'_, (Uid, Event)>) {
-    step.propose(vec![StorageCommand::Group { pool, command }.into()], move |_| (pool, next));
+    // A command without an answer may still be committed. So the round stays and repeats it, and no other begins before that.
+    let to_event = move |answer: Proposed| (pool, if answer.is_ok() { next } else { Event::Pause });
+    step.propose(vec![StorageCommand::Group { pool, command }.into()], to_event);
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use berth_model::Revision;
 use berth_model::storage::{GroupChange, PoolKind, PoolSpec, VolumeGroup};
 use berth_model::testing::{host_uid, name, volume_uid};
 use berth_state::storage::VolumeContent;
@@ -13,7 +14,8 @@ use berth_state::{Body, Cluster, Precondition};
 use super::*;
 use crate::leader::tests::ScriptedHosts;
 use crate::leader::{self, AnyDuty};
-use crate::testing::Member;
+use crate::ports::ConsensusError;
+use crate::testing::{Member, NextResult};
 
 fn group(cluster: &Cluster) -> &VolumeGroup {
     &cluster.pool(&name("array")).unwrap().group
@@ -59,16 +61,9 @@ fn world_with_group() -> World {
     world
 }
 
-#[tokio::test(start_paused = true)]
-async fn erasure_waits_until_the_volumes_of_the_last_round_are_removed() {
-    let mut world = world_with_group();
-    retire_volume(&mut world, 1);
-    let first = group(&world.cluster).retired_in.unwrap();
-    world.apply_ok(body(GroupCommand::NoteErased(first)));
-    retire_volume(&mut world, 2);
-    let second = group(&world.cluster).retired_in.unwrap();
-
-    let (member, erasures) = (Member::of(world), Arc::new(Mutex::new(Vec::new())));
+/// Returns the erasures that hosts get, each by its last turn.
+fn start_duty(member: &Member) -> Arc<Mutex<Vec<Revision>>> {
+    let erasures = Arc::new(Mutex::new(Vec::new()));
     let received = Arc::clone(&erasures);
     let hosts = ScriptedHosts::Tasks(Box::new(move |task| {
         if let Work::Group { work: GroupWork::Erase { up_to }, .. } = task.work {
@@ -78,6 +73,33 @@ async fn erasure_waits_until_the_volumes_of_the_last_round_are_removed() {
     }));
     let duties = |_| vec![AnyDuty::new(GroupRounds::default())];
     tokio::spawn(leader::run(member.cluster_handle.clone(), Arc::new(hosts), duties));
+    erasures
+}
+
+#[tokio::test(start_paused = true)]
+async fn volumes_are_not_erased_again_while_their_removal_may_be_committed() {
+    let mut world = world_with_group();
+    retire_volume(&mut world, 1);
+    let turn = group(&world.cluster).retired_in.unwrap();
+    let member = Member::of(world);
+    member.set_next_leader_result(NextResult::Fails(ConsensusError::OutcomeUnknown("no majority".into())));
+    let erasures = start_duty(&member);
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(*erasures.lock().unwrap(), [turn]);
+    assert_eq!(group(&member.committed_state()).changes, [GroupChange::Remove(turn)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn erasure_waits_until_the_volumes_of_the_last_round_are_removed() {
+    let mut world = world_with_group();
+    retire_volume(&mut world, 1);
+    let first = group(&world.cluster).retired_in.unwrap();
+    world.apply_ok(body(GroupCommand::NoteErased(first)));
+    retire_volume(&mut world, 2);
+    let second = group(&world.cluster).retired_in.unwrap();
+
+    let member = Member::of(world);
+    let erasures = start_duty(&member);
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(*erasures.lock().unwrap(), []);
 
