@@ -237,9 +237,11 @@ impl World {
         let is_forgotten =
             |file: &FileKey| file.host.is_some_and(|host| self.storage.expectations.given_up_hosts.contains(&host));
         // A disk that a migration has left on its dead source keeps the layers of the snapshots that have gone to the target.
-        let former_disks = state.volumes.values().filter(|volume| volume.meta.name.as_str().starts_with("former-"));
-        let former_trees: Vec<_> = former_disks.filter_map(|volume| volume.storage.tree).collect();
-        let is_part_of_former_disk = |file: &FileKey| file.sealed_in.is_some_and(|tree| former_trees.contains(&tree));
+        let former_volumes = state.volumes.values().filter(|volume| volume.meta.name.as_str().starts_with("former-"));
+        let former_disks: Vec<_> =
+            former_volumes.filter_map(|volume| self.key_of(&state.volume_file(volume)?)).collect();
+        let is_part_of_former_disk =
+            |file: &FileKey| former_disks.iter().any(|disk| self.storage.trees.is_copied_snapshot_of(file, disk));
         let mut unused = self.storage.files.keys().filter(|file| !used.contains(file));
         let leftover = unused.find(|file| !is_forgotten(file) && !is_part_of_former_disk(file));
         leftover.filter(|_| self.restored_at == 0).map(|file| format!("nothing refers to {file:?}"))

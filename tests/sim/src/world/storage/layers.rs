@@ -1,6 +1,6 @@
 //! The trees of layers in pools, with the lists of the real daemon. The content of each name stays a file of the simulation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_host::layers::{Layer, LayerError, LayerTree};
 use berth_model::storage::{CopiedDisk, CopyTask, DiskLocation, JobResult, MergeTask, SnapshotConsistency};
@@ -17,6 +17,8 @@ pub(super) struct Trees {
     /// By the key of the disk with which each began.
     lists: BTreeMap<FileKey, LayerTree>,
     last_layer: u64,
+    /// The snapshots that were copied with their disk.
+    copied: BTreeSet<Uid>,
 }
 
 impl FileKey {
@@ -39,6 +41,10 @@ impl Trees {
         file.sealed_in
             .map(|tree| file.of_disk(tree))
             .or_else(|| self.lists.iter().find(has_disk).map(|(key, _)| key.clone()))
+    }
+
+    pub(super) fn is_copied_snapshot_of(&self, file: &FileKey, disk: &FileKey) -> bool {
+        self.copied.contains(&file.id) && self.key_of(disk).is_some_and(|tree| *file == tree.of_snapshot(file.id))
     }
 
     pub(super) fn close(&mut self, disk: &FileKey, placement: Revision) {
@@ -87,6 +93,7 @@ impl World {
         let Some(key) = self.storage.trees.key_of(source) else { return };
         let tree = self.storage.trees.lists[&key].for_copy(source.id, target.id, true).expect("the tree has this disk");
         for snapshot in tree.snapshots() {
+            self.storage.trees.copied.insert(snapshot);
             let file = self.storage.files.get(&key.of_snapshot(snapshot)).cloned();
             self.storage.files.extend(file.map(|file| (target.of_snapshot(snapshot), file)));
         }
