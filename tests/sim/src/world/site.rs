@@ -55,8 +55,8 @@ pub(super) struct Site {
     waits: BTreeMap<(&'static str, Uid), u64>,
     /// When the last fault was seen, and the leader at that time.
     last_trouble: (u64, Option<usize>),
-    /// Whether there was room on a host a second ago, and no recent fault.
-    was_calm: bool,
+    /// The hosts that worked a second ago, if there was room on a host then, and no recent fault.
+    calm_hosts: BTreeSet<HostUid>,
     /// The drains for which that has held all the time.
     undisturbed_drains: BTreeSet<Uid>,
     /// The drains that have run while Ceph depended on their hosts.

@@ -59,14 +59,15 @@ impl World {
         let is_calm = self.site.last_trouble.0 + CALM_TIME < self.now
             && self.site.leaving_hosts.is_empty()
             && self.has_room(state);
-        let is_new =
-            |drain: &Drain| self.site.was_calm && self.wall_clock_time().since(drain.meta.created_at).0 <= 1000;
+        let is_new = |drain: &Drain| {
+            self.site.calm_hosts.contains(&drain.host) && self.wall_clock_time().since(drain.meta.created_at).0 <= 1000
+        };
         let calm = state.drains.values().filter(|drain| is_calm && self.works(state, drain.host));
         self.site.undisturbed_drains = calm
             .filter(|drain| is_new(drain) || earlier.contains(&drain.meta.uid))
             .map(|drain| drain.meta.uid)
             .collect();
-        self.site.was_calm = is_calm;
+        self.site.calm_hosts = state.hosts.keys().copied().filter(|host| is_calm && self.works(state, *host)).collect();
         let needs_consent = |drain: &Drain| drain.state == DrainState::Running && state.ceph_depends_on(drain.host);
         let asking = state.drains.values().filter(|drain| needs_consent(drain));
         self.site.drains_with_ceph.extend(asking.map(|drain| drain.meta.uid));
