@@ -151,7 +151,9 @@ fn adopt_unplaced(
                 return Err(Rejection::NameTaken { kind: "VM".into(), name: placement.name.to_string() });
             }
             volume::check_not_being_removed(cluster, VolumeUid(uid.0), &placement.name)?;
-            vm_from_orphan(cluster, &placement, at)
+            let mut vm = vm_from_orphan(cluster, &placement, at);
+            volume::fit_to_kept_boot_disk(cluster, &mut vm)?;
+            vm
         }
     };
     let mut adopted = adopted;
@@ -232,6 +234,7 @@ pub(super) fn remove(
         Some(placement) => vm_from_orphan(cluster, placement, at),
         None => placeholder_vm(uid, &orphan.name, at),
     };
+    volume::fit_to_kept_boot_disk(cluster, &mut vm)?;
     if cluster.vm_by_name(&vm.meta.project, &vm.meta.name).is_some() {
         // While it is being removed, the VM is shown under its UID, a name that hardly any other VM has.
         vm.meta.name = uid.to_string().parse().unwrap_or(vm.meta.name);

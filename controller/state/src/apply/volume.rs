@@ -360,6 +360,18 @@ pub(super) fn check_readopt(
     Ok(())
 }
 
+/// Fits a VM that is made from an orphan to its boot disk, if that has outlived the VM as a free volume. Changes no volume.
+pub(super) fn fit_to_kept_boot_disk(cluster: &Cluster, vm: &mut Vm) -> Result<(), Rejection> {
+    let Some(kept) = cluster.volumes.get(&VolumeUid(vm.meta.uid)).filter(|_| cluster.remembers_evictions()) else {
+        return Ok(());
+    };
+    if let Some(holder) = kept.holder {
+        return Err(volume_in_use_error(cluster, kept, holder));
+    }
+    vm.spec.disk_size = kept.spec.size;
+    Ok(())
+}
+
 /// A volume that is created again has the file that it had, which a job that still runs would remove under its guest.
 pub(super) fn check_not_being_removed(cluster: &Cluster, volume: VolumeUid, name: &Name) -> Result<(), Rejection> {
     let mut removed = cluster.running_jobs().filter(|job| job.copies.is_empty()).flat_map(|job| job.files());

@@ -90,7 +90,9 @@ fn release_boot_disk(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm) 
     let Some(volume) = cluster.volumes.get(&VolumeUid(vm.meta.uid)) else { return };
     let mut volume = Volume::clone(volume);
     cluster.remove_volume(changes, volume.uid());
-    if volume.storage.is_retained {
+    // One that was protected as a free volume, before an orphan took it back, has only the label.
+    let is_protected = cluster.remembers_evictions() && volume.is_delete_protected();
+    if volume.storage.is_retained || is_protected || is_used_by_orphan(cluster, vm, &volume) {
         let has_generated_name = volume.meta.name == Volume::boot_disk_of(vm).meta.name;
         if let Ok(name) = format!("{}-boot", vm.meta.name).parse::<Name>()
             && has_generated_name
@@ -103,6 +105,20 @@ fn release_boot_disk(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm) 
     } else if let Some(file) = cluster.volume_file(&volume) {
         delete_file(cluster, changes, &vm.meta.project, file);
     }
+}
+
+/// Whether another host has this VM as an orphan, on the same boot disk. The operator may have deleted the VM only to adopt that.
+fn is_used_by_orphan(cluster: &Cluster, vm: &Vm, boot_disk: &Volume) -> bool {
+    let assigned = vm.assignment.as_ref().map(|assignment| assignment.host);
+    let has_undecided_orphan = |host: &Host| {
+        Some(host.uid()) != assigned
+            && host.orphans.iter().any(|orphan| orphan.vm == vm.uid())
+            && host.evictions.iter().all(|eviction| eviction.vm != vm.uid())
+    };
+    let listing = cluster.unfenced_hosts.get(&vm.uid()).into_iter().flatten();
+    cluster.remembers_evictions()
+        && cluster.is_shared_pool(boot_disk.storage.pool_name())
+        && listing.filter_map(|host| cluster.hosts.get(host)).any(|host| has_undecided_orphan(host))
 }
 
 fn find(cluster: &Cluster, uid: Uid) -> Result<Job, Rejection> {

@@ -1,15 +1,17 @@
 //! Orphans: what is stored about them, and how they are adopted or removed.
 
+use berth_model::failover::Protection;
 use berth_model::host::{Liveness, Orphan};
 use berth_model::network::{MacAddress, NicAddress};
 use berth_model::session::{DesiredNic, PlacedVm, Report, VmReport};
 use berth_model::testing::{self, MachineShape, digest, full_report, host_network, host_uid, name, vm_spec, vm_uid};
 use berth_model::vm::{Guest, GuestDns, Machine, NicSpec, Performance, Resources, RunStrategy, Tuning, VmSpec};
-use berth_model::{Bytes, Epoch, HostUid, Incarnation, Name, Stamp, VmUid};
+use berth_model::{Bytes, Epoch, HostUid, Incarnation, Name, Stamp, VmUid, VolumeUid};
 
 use crate::command::{Body, Precondition};
 use crate::ledger::Shortage;
 use crate::outcome::{Outcome, Rejection};
+use crate::storage::StorageCommand;
 use crate::testing::drain::{report_orphan_command, start_drain};
 use crate::testing::{World, delete_vm_command, report_host_command};
 
@@ -279,6 +281,66 @@ fn orphan_of_vm_placed_elsewhere_can_only_be_removed() {
     world.apply_ok(report_host_command(1, gone));
     assert!(world.cluster.hosts[&host].evictions.is_empty());
     assert_eq!(world.current_assignment(vm).host, elsewhere);
+}
+
+/// A VM of host 1 is deleted while host 2 has it as an orphan, which has grown its boot disk.
+fn delete_vm_with_orphan(version: u32, pool: &str) -> World {
+    let (mut world, host) = (World::with_pools_at(version), host_uid(2));
+    let vm = world.add_protected_vm(u32::try_from(ORPHAN_VM_NUMBER).unwrap(), Protection::Off, pool, 1);
+    let resources = testing::resources(&world.cluster.hosts[&host].inventory, &vm_spec(2, Bytes::mib(64)), [2, 3], 0);
+    let placement = PlacedVm { disk_size: Bytes::gib(2), ..orphan_placement(resources) };
+    world.apply_ok(report_orphan_command(2, vm, true));
+    world.apply_ok(Body::NoteHoldings { host, orphan_placements: vec![placement] });
+    world.apply_ok(delete_vm_command(vm));
+    report_deleted_vm_gone(&mut world, 1);
+    world
+}
+
+fn report_deleted_vm_gone(world: &mut World, host: u32) {
+    let epoch = world.current_vm(orphan_vm_uid()).assignment.as_ref().unwrap().epoch;
+    let gone = VmReport::Gone(Stamp { incarnation: Incarnation(0), epoch });
+    world.apply_ok(report_host_command(host, Report { vms: vec![(orphan_vm_uid(), gone)], ..Report::default() }));
+    assert!(world.cluster.vms.is_empty());
+}
+
+fn boot_disk_uid() -> VolumeUid {
+    VolumeUid(orphan_vm_uid().0)
+}
+
+fn is_boot_disk_removed(world: &World) -> bool {
+    let has_removal = world.cluster.running_jobs().any(|job| job.deleted_file().is_some());
+    assert_ne!(has_removal, world.cluster.volumes.contains_key(&boot_disk_uid()));
+    has_removal
+}
+
+#[test]
+fn orphan_of_deleted_vm_is_adopted_with_its_shared_boot_disk() {
+    let mut world = delete_vm_with_orphan(4, "nfs");
+    assert!(!is_boot_disk_removed(&world));
+    world.apply_rejected(Body::DeleteVolume { volume: boot_disk_uid(), expect: Precondition::default() });
+    world.apply_ok(adopt_orphan(host_uid(2)));
+    let boot_disk = &world.cluster.volumes[&boot_disk_uid()];
+    assert!(boot_disk.is_boot_disk());
+    assert_eq!(*boot_disk.storage.pool_name(), name("nfs"));
+    assert_eq!(crate::invariants::check_invariants(&world.cluster), Vec::<String>::new());
+}
+
+#[test]
+fn shared_boot_disk_of_deleted_vm_goes_with_its_orphan_unless_protected() {
+    for is_protected in [false, true] {
+        let mut world = delete_vm_with_orphan(4, "nfs");
+        let (volume, expect) = (boot_disk_uid(), Precondition::default());
+        world.apply_ok(StorageCommand::ProtectVolume { volume, is_protected, expect }.into());
+        world.apply_ok(remove_orphan(host_uid(2)));
+        report_deleted_vm_gone(&mut world, 2);
+        assert_eq!(is_boot_disk_removed(&world), !is_protected);
+    }
+}
+
+#[test]
+fn orphan_keeps_no_local_boot_disk_and_none_before_version_4() {
+    assert!(is_boot_disk_removed(&delete_vm_with_orphan(4, "fast")));
+    assert!(is_boot_disk_removed(&delete_vm_with_orphan(3, "nfs")));
 }
 
 #[test]
