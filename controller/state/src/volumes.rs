@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use berth_model::host::{Eviction, Host, Liveness};
+use berth_model::host::{Eviction, Host, Liveness, Orphan};
 use berth_model::kube::KubeKind;
 use berth_model::session::PlacedVm;
 use berth_model::storage::{Pool, PoolSpec};
@@ -166,8 +166,12 @@ impl Cluster {
             is_other(eviction.vm)
                 && (eviction.vm.0 == volume.0 || eviction.disks.iter().any(|disk| disk.volume == volume))
         };
+        // Even if its host has forgotten the placement, an orphan has the boot disk that its deleted VM has left.
+        let has_kept_boot_disk =
+            |orphan: &Orphan| is_other(orphan.vm) && orphan.vm.0 == volume.0 && !self.vms.contains_key(&orphan.vm);
         host.awaiting_report_since.is_some()
             || host.evictions.iter().any(is_evicted)
+            || self.remembers_evictions() && host.orphans.iter().any(has_kept_boot_disk)
             || self.orphan_placements_on(host.uid()).any(orphaned)
     }
 

@@ -368,6 +368,7 @@ pub(super) fn fit_to_kept_boot_disk(cluster: &Cluster, vm: &mut Vm) -> Result<()
     if let Some(holder) = kept.holder {
         return Err(volume_in_use_error(cluster, kept, holder));
     }
+    claims::check(cluster.claim_on_volume(kept.uid()), Operation::Job)?;
     vm.spec.disk_size = kept.spec.size;
     Ok(())
 }

@@ -45,7 +45,12 @@ pub(super) fn execute(
                 (None, _) => note_success(group, &change, *number),
             }
         }
-        GroupCommand::EndUnknownTurn => (group.may_have_unknown_turn, group.failure) = (false, String::new()),
+        GroupCommand::EndUnknownTurn => {
+            // A repetition keeps the failure of a later turn.
+            if std::mem::take(&mut group.may_have_unknown_turn) {
+                group.failure.clear();
+            }
+        }
         GroupCommand::DropLun(device) => {
             let change = GroupChange::AddLun(device.clone());
             let may_drop = group.turn.is_none() && group.changes.contains(&change);

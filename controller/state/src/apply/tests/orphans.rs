@@ -338,6 +338,19 @@ fn shared_boot_disk_of_deleted_vm_goes_with_its_orphan_unless_protected() {
 }
 
 #[test]
+fn kept_boot_disk_is_not_deleted_under_an_orphan_without_placement() {
+    let mut world = delete_vm_with_orphan(4, "nfs");
+    let no_orphans = || report_host_command(2, Report { orphans: Some(Vec::new()), ..Report::default() });
+    let delete = || Body::DeleteVolume { volume: boot_disk_uid(), expect: Precondition::default() };
+    world.apply_ok(no_orphans());
+    world.apply_ok(report_orphan_command(2, orphan_vm_uid(), true));
+    assert!(world.cluster.orphan_placements.is_empty());
+    world.apply_rejected(delete());
+    world.apply_ok(no_orphans());
+    world.apply_ok(delete());
+}
+
+#[test]
 fn orphan_keeps_no_local_boot_disk_and_none_before_version_4() {
     assert!(is_boot_disk_removed(&delete_vm_with_orphan(4, "fast")));
     assert!(is_boot_disk_removed(&delete_vm_with_orphan(3, "nfs")));
