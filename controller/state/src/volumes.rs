@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use berth_model::host::{Eviction, Host, Liveness, Orphan};
+use berth_model::host::{Eviction, Host, Liveness};
 use berth_model::kube::KubeKind;
 use berth_model::session::PlacedVm;
 use berth_model::storage::{Pool, PoolSpec};
@@ -166,13 +166,16 @@ impl Cluster {
             is_other(eviction.vm)
                 && (eviction.vm.0 == volume.0 || eviction.disks.iter().any(|disk| disk.volume == volume))
         };
-        // Even if its host has forgotten the placement, an orphan has the boot disk that its deleted VM has left.
-        let has_kept_boot_disk =
-            |orphan: &Orphan| is_other(orphan.vm) && orphan.vm.0 == volume.0 && !self.vms.contains_key(&orphan.vm);
         host.awaiting_report_since.is_some()
             || host.evictions.iter().any(is_evicted)
-            || self.remembers_evictions() && host.orphans.iter().any(has_kept_boot_disk)
+            || is_other(VmUid(volume.0)) && self.has_orphan_on_kept_disk(host, volume)
             || self.orphan_placements_on(host.uid()).any(orphaned)
+    }
+
+    /// Whether an orphan of this host has the boot disk that its deleted VM has left. The host need not remember the placement.
+    pub(crate) fn has_orphan_on_kept_disk(&self, host: &Host, volume: VolumeUid) -> bool {
+        let vm = VmUid(volume.0);
+        self.remembers_evictions() && !self.vms.contains_key(&vm) && host.orphans.iter().any(|orphan| orphan.vm == vm)
     }
 
     /// A host on which such a domain may write to a volume, wherever it is stored. In a shared pool, a VM that was

@@ -48,8 +48,9 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, delete: DeleteArg
     match left {
         Some(vm) => print_changed(&mut session, &vm)?,
         None if session.global.output == Output::Table => {
-            let kept = match boot_disk.filter(|disk| disk.status.delete_protected) {
-                Some(disk) => describe_kept_disk(&mut session, &disk.metadata).await,
+            let kept = match boot_disk {
+                Some(disk) if disk.status.delete_protected => describe_kept_disk(&mut session, &disk.metadata).await,
+                Some(disk) => describe_disk_of_orphan(&mut session, &name, &disk.metadata).await,
                 None => String::new(),
             };
             session.printer.print_data(&format!("deleted VM {name}{kept}\n"))?;
@@ -65,5 +66,15 @@ async fn describe_kept_disk(session: &mut Session<'_>, disk: &MetaView) -> Strin
     match volumes.iter().find(|volume| volume.metadata.uid == disk.uid) {
         Some(volume) => format!("; its boot disk is now the volume {}", volume.metadata.name),
         None => "; see 'berth volume list' for its boot disk".into(),
+    }
+}
+
+/// After a restore of the controllers, a disk that is not protected may stay too.
+async fn describe_disk_of_orphan(session: &mut Session<'_>, vm: &str, disk: &MetaView) -> String {
+    match volume::read::get(session, format!("{vm}-boot")).await {
+        Ok(volume) if volume.metadata.uid == disk.uid => {
+            format!("; its boot disk stays as the volume {}, because an orphan may use it", volume.metadata.name)
+        }
+        Ok(_) | Err(_) => String::new(),
     }
 }

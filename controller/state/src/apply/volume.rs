@@ -145,10 +145,12 @@ pub(super) fn delete(
         return Err(volume_rejection(&current, "deleted", reason.into()));
     }
     if let Some(host) = cluster.writer_against_deletion(&current) {
-        let reason = format!(
-            "a VM that ran on host {} may still write to it; wait until the host reports again",
-            host.meta.name
-        );
+        let name = &host.meta.name;
+        let reason = if cluster.has_orphan_on_kept_disk(host, current.uid()) {
+            format!("it is the boot disk of an orphan on host {name}; adopt or remove that, see 'berth host orphans'")
+        } else {
+            format!("a VM that ran on host {name} may still write to it; wait until the host reports again")
+        };
         return Err(volume_rejection(&current, "deleted", reason));
     }
     if let Some(file) = cluster.volume_file(&current).filter(|_| !current.storage.is_at_default_location()) {

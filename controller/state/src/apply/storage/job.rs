@@ -92,7 +92,7 @@ fn release_boot_disk(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm) 
     cluster.remove_volume(changes, volume.uid());
     // One that was protected as a free volume, before an orphan took it back, has only the label.
     let is_protected = cluster.remembers_evictions() && volume.is_delete_protected();
-    if volume.storage.is_retained || is_protected || is_used_by_orphan(cluster, vm, &volume) {
+    if volume.storage.is_retained || is_protected || may_be_used_by_orphan(cluster, vm, &volume) {
         let has_generated_name = volume.meta.name == Volume::boot_disk_of(vm).meta.name;
         if let Ok(name) = format!("{}-boot", vm.meta.name).parse::<Name>()
             && has_generated_name
@@ -107,18 +107,21 @@ fn release_boot_disk(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm) 
     }
 }
 
-/// Whether another host has this VM as an orphan, on the same boot disk. The operator may have deleted the VM only to adopt that.
-fn is_used_by_orphan(cluster: &Cluster, vm: &Vm, boot_disk: &Volume) -> bool {
+/// Whether another host has this VM as an orphan on the same boot disk, or has yet to say so after a restore. The operator may
+/// have deleted the VM only to adopt that.
+fn may_be_used_by_orphan(cluster: &Cluster, vm: &Vm, boot_disk: &Volume) -> bool {
+    if !cluster.remembers_evictions() || !cluster.is_shared_pool(boot_disk.storage.pool_name()) {
+        return false;
+    }
     let assigned = vm.assignment.as_ref().map(|assignment| assignment.host);
-    let has_undecided_orphan = |host: &Host| {
-        Some(host.uid()) != assigned
-            && host.orphans.iter().any(|orphan| orphan.vm == vm.uid())
-            && host.evictions.iter().all(|eviction| eviction.vm != vm.uid())
+    let may_have_orphan = |host: &Host| {
+        let is_undecided = host.orphans.iter().any(|orphan| orphan.vm == vm.uid())
+            && host.evictions.iter().all(|eviction| eviction.vm != vm.uid());
+        is_undecided || host.awaiting_report_since.is_some_and(|backup_time| vm.meta.created_at <= backup_time)
     };
-    let listing = cluster.unfenced_hosts.get(&vm.uid()).into_iter().flatten();
-    cluster.remembers_evictions()
-        && cluster.is_shared_pool(boot_disk.storage.pool_name())
-        && listing.filter_map(|host| cluster.hosts.get(host)).any(|host| has_undecided_orphan(host))
+    let candidates = cluster.unfenced_hosts.get(&vm.uid()).into_iter().flatten().chain(&cluster.hosts_awaiting_report);
+    let others = candidates.filter(|host| Some(**host) != assigned);
+    others.filter_map(|host| cluster.hosts.get(host)).any(|host| may_have_orphan(host))
 }
 
 fn find(cluster: &Cluster, uid: Uid) -> Result<Job, Rejection> {

@@ -345,9 +345,25 @@ fn kept_boot_disk_is_not_deleted_under_an_orphan_without_placement() {
     world.apply_ok(no_orphans());
     world.apply_ok(report_orphan_command(2, orphan_vm_uid(), true));
     assert!(world.cluster.orphan_placements.is_empty());
-    world.apply_rejected(delete());
+    let refusal = world.apply_rejected(delete()).to_string();
+    assert!(refusal.contains("the boot disk of an orphan"), "{refusal}");
     world.apply_ok(no_orphans());
     world.apply_ok(delete());
+}
+
+#[test]
+fn shared_boot_disk_outlives_its_vm_while_a_host_has_not_reported_since_a_restore() {
+    for has_reported in [false, true] {
+        let mut world = World::with_pools();
+        let vm = world.add_protected_vm(u32::try_from(ORPHAN_VM_NUMBER).unwrap(), Protection::Off, "nfs", 1);
+        world.cluster = crate::restore::start_next_incarnation(&world.cluster, world.now, 0, Incarnation(0));
+        world.apply_ok(Body::ConfirmDead { host: host_uid(1), expect: Precondition::default() });
+        if has_reported {
+            world.apply_ok(report_host_command(2, full_report(MachineShape::with_cores(8).inventory())));
+        }
+        world.apply_ok(delete_vm_command(vm));
+        assert_eq!(is_boot_disk_removed(&world), has_reported);
+    }
 }
 
 #[test]
