@@ -8,6 +8,7 @@ use berth_integration::request;
 use berth_integration::{Api, Cli, Domain, World, error_code, print_duration, program_path, wait_until};
 use berth_proto::v1;
 
+use crate::storage::{assert_refused, berth, create_shared_pool, file_names, wait_until_no_job_runs};
 use crate::{DOMAIN_CHANGE_TIMEOUT, status, uid};
 
 /// How long a host may take to connect to the only remaining controller.
@@ -43,13 +44,13 @@ impl DisasterCluster {
         self.world.controllers().iter().for_each(|member| self.world.stop(member));
     }
 
-    /// Starts only the first member, and waits until it serves requests and all hosts have reported.
-    async fn start_first_only(&self) {
+    /// Starts only the first member, and waits until it serves requests and these hosts have reported.
+    async fn start_first_only(&self, hosts: &[String]) {
         let started = Instant::now();
         self.world.start("c1");
         wait_until("the only member serves requests and every host has reported", HOST_RECONNECT_TIMEOUT, async || {
-            for host in self.world.hosts() {
-                let host = self.api.host(&host).await.map_err(|status| status.to_string())?;
+            for host in hosts {
+                let host = self.api.host(host).await.map_err(|status| status.to_string())?;
                 let known = host
                     .inventory
                     .is_some_and(|inventory| inventory.topology.is_some_and(|topology| !topology.threads.is_empty()));
@@ -166,7 +167,7 @@ async fn restore_resumes_backup_and_keeps_newer_vms_as_orphans() {
     let (exit, again) = restore(&file);
     assert_eq!(exit, Some(1), "{again}");
 
-    disaster.start_first_only().await;
+    disaster.start_first_only(&disaster.world.hosts()).await;
     let now = api.status().await.unwrap();
     assert_eq!((now.incarnation, now.members.len()), (1, 1), "{now:#?}");
     let beyond = last + (1 << 32);
@@ -218,6 +219,46 @@ async fn restore_resumes_backup_and_keeps_newer_vms_as_orphans() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn deleted_vm_leaves_its_shared_disk_to_an_unreported_orphan() {
+    let disaster = DisasterCluster::up(2).await;
+    let world = &disaster.world;
+    let pool = create_shared_pool(world, "shared", "shared-directory").await;
+    berth(world, "vm create db --image tiny --cpus 1 --memory 128MiB --performance density --class shared").await;
+    let file = world.lab().state_dir().join("berth.backup").to_str().unwrap().to_owned();
+    disaster.cli.run_ok(&["cluster", "backup", &file]).await;
+    berth(world, "vm migrate db").await;
+    let migrated = disaster.wait_until_running("db").await;
+    let disks = file_names(&pool, ".qcow2");
+    assert!(!disks.is_empty());
+
+    disaster.stop_all();
+    world.stop(&migrated.host);
+    std::fs::rename(&disaster.data, disaster.data.with_extension("lost")).unwrap();
+    let (exit, output) = run_controller(&["restore", "--from", &file, "--config", &disaster.config]);
+    assert_eq!(exit, Some(0), "{output}");
+    let mut others = world.hosts();
+    others.retain(|host| *host != migrated.host);
+    disaster.start_first_only(&others).await;
+    let deleted = berth(world, "vm delete db").await;
+    assert_eq!(
+        deleted.trim(),
+        "deleted VM db; its boot disk stays as the volume db-boot, because an orphan may use it"
+    );
+    assert_refused(world, "volume delete db-boot", "BE-2031", &migrated.host).await;
+
+    world.start(&migrated.host);
+    disaster.wait_for_orphans(&migrated.host, &[&migrated]).await;
+    assert_refused(world, "volume delete db-boot", "BE-2031", "the boot disk of an orphan").await;
+    berth(world, &format!("vm adopt {}", migrated.uid)).await;
+    assert_eq!(disaster.wait_until_running("db").await.qemu, migrated.qemu);
+    assert_eq!(file_names(&pool, ".qcow2"), disks);
+
+    assert_eq!(berth(world, "vm delete db").await.trim(), "deleted VM db");
+    wait_until_no_job_runs(world).await;
+    assert_eq!(file_names(&pool, ".qcow2"), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn force_new_cluster_requires_confirmation() {
     let disaster = DisasterCluster::up(1).await;
     let (api, world) = (&disaster.api, &disaster.world);
@@ -232,7 +273,7 @@ async fn force_new_cluster_requires_confirmation() {
     assert_eq!(exit, Some(0), "{output}");
     assert!(output.contains("ARE LOST") && output.contains("c2, c3"), "{output}");
 
-    disaster.start_first_only().await;
+    disaster.start_first_only(&disaster.world.hosts()).await;
     let status = api.status().await.unwrap();
     assert_eq!((status.incarnation, status.members.len(), &*status.leader), (1, 1, "c1"), "{status:#?}");
     assert!(status.revision > before + (1 << 32), "{status:#?}");

@@ -352,7 +352,7 @@ fn kept_boot_disk_is_not_deleted_under_an_orphan_without_placement() {
 }
 
 #[test]
-fn shared_boot_disk_outlives_its_vm_while_a_host_has_not_reported_since_a_restore() {
+fn shared_boot_disk_outlives_its_vm_until_all_hosts_have_reported() {
     for has_reported in [false, true] {
         let mut world = World::with_pools();
         let vm = world.add_protected_vm(u32::try_from(ORPHAN_VM_NUMBER).unwrap(), Protection::Off, "nfs", 1);

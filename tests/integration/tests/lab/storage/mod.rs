@@ -37,7 +37,7 @@ pub(crate) async fn berth_json(world: &World, line: &str) -> Value {
 }
 
 /// Runs a command that must fail with this code and a message that contains `reason`.
-async fn assert_refused(world: &World, line: &str, code: &str, reason: &str) {
+pub(crate) async fn assert_refused(world: &World, line: &str, code: &str, reason: &str) {
     let output = try_berth(world, line).await;
     output.assert_failed(1, code);
     assert!(output.err.contains(reason), "{output:#?}");
