@@ -6,14 +6,16 @@ use berth_model::network::{MacAddress, NicAddress};
 use berth_model::session::{DesiredNic, PlacedVm, Report, VmReport};
 use berth_model::testing::{self, MachineShape, digest, full_report, host_network, host_uid, name, vm_spec, vm_uid};
 use berth_model::vm::{Guest, GuestDns, Machine, NicSpec, Performance, Resources, RunStrategy, Tuning, VmSpec};
+use berth_model::volume::DiskBus;
 use berth_model::{Bytes, Epoch, HostUid, Incarnation, Name, Stamp, VmUid, VolumeUid};
 
 use crate::command::{Body, Precondition};
 use crate::ledger::Shortage;
 use crate::outcome::{Outcome, Rejection};
-use crate::storage::StorageCommand;
+use crate::storage::{SnapshotSource, StorageCommand};
 use crate::testing::drain::{report_orphan_command, start_drain};
-use crate::testing::{World, delete_vm_command, report_host_command};
+use crate::testing::storage::create_snapshot;
+use crate::testing::{World, create_vm_command, delete_vm_command, report_host_command};
 
 const ORPHAN_VM_NUMBER: u128 = 7;
 
@@ -335,6 +337,29 @@ fn shared_boot_disk_of_deleted_vm_goes_with_its_orphan_unless_protected() {
         report_deleted_vm_gone(&mut world, 2);
         assert_eq!(is_boot_disk_removed(&world), !is_protected);
     }
+}
+
+#[test]
+fn orphan_does_not_take_its_kept_boot_disk_from_another_vm() {
+    let mut world = delete_vm_with_orphan(4, "nfs");
+    let (vm, volume, expect) = (vm_uid(1), boot_disk_uid(), Precondition::default());
+    world.apply_ok(create_vm_command(1, VmSpec { run: RunStrategy::Halted, ..vm_spec(1, Bytes::mib(64)) }));
+    world.apply_ok(Body::AttachDisk { vm, volume, bus: DiskBus::Virtio, read_only: false, serial: None, expect });
+    for command in [adopt_orphan(host_uid(2)), remove_orphan(host_uid(2))] {
+        let refusal = world.apply_rejected(command);
+        assert!(matches!(refusal, Rejection::VolumeInUse { .. }), "{refusal}");
+    }
+}
+
+#[test]
+fn orphan_waits_for_a_job_of_its_kept_boot_disk() {
+    let mut world = delete_vm_with_orphan(4, "nfs");
+    world.apply_ok(report_host_command(2, Report { orphans: Some(Vec::new()), ..Report::default() }));
+    world.apply_ok(create_snapshot("copy", SnapshotSource::Volume(boot_disk_uid()), None));
+    world.apply_ok(report_orphan_command(2, orphan_vm_uid(), true));
+    world.apply_rejected(remove_orphan(host_uid(2)));
+    world.finish_jobs(true);
+    world.apply_ok(remove_orphan(host_uid(2)));
 }
 
 #[test]
