@@ -245,11 +245,15 @@ impl World {
         }
     }
 
-    /// A paused guest releases no disk. The operator learns from the waiting job that this matters.
-    fn resume_guests_that_hold_up_merges(&mut self, state: &Cluster) {
+    /// A paused guest releases no disk. The operator learns that this matters from a waiting merge, or from the VM that has got
+    /// the disk after a restore.
+    fn resume_guests_that_hold_disks(&mut self, state: &Cluster) {
         let obstacles: Vec<_> = state.trees_to_merge().filter_map(|tree| state.merge_obstacle(tree)).collect();
+        let troubles: Vec<_> = state.vms.values().filter_map(|vm| vm.observed.as_ref()?.trouble.as_ref()).collect();
         for vm in state.vms.values().filter(|vm| vm.power.paused) {
-            if obstacles.contains(&format!("VM {} has not released the volume yet", vm.meta.name)) {
+            let holds_up_merge = obstacles.contains(&format!("VM {} has not released the volume yet", vm.meta.name));
+            let mention = format!("is still attached to VM {} on this host", vm.uid());
+            if holds_up_merge || troubles.iter().any(|(_, message)| message.contains(&mention)) {
                 self.submit(Operation::Resume(Target { name: vm.meta.name.to_string(), ..Target::default() }));
             }
         }
@@ -296,7 +300,7 @@ impl World {
         }
         if self.now > faults_ended_at + OPERATOR_TIMEOUT {
             self.restart_guests_in_the_way(&state);
-            self.resume_guests_that_hold_up_merges(&state);
+            self.resume_guests_that_hold_disks(&state);
         }
         if self.now > faults_ended_at + MOVE_TIMEOUT {
             self.give_up_waiting_moves(&state);
