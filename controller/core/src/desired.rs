@@ -193,7 +193,8 @@ pub fn affected_hosts(view: &Cluster, change: &Change) -> Vec<(HostUid, ChangedV
     };
     let hosts = hosts.into_iter().flatten().map(|host| (host, ChangedVms::Some(vms.clone())));
     let of_migrations = migrations.into_iter().flat_map(|found| migration::both_hosts(found));
-    hosts.chain(of_migrations).chain(restored::hosts_with_changed_holds(view, change)).collect()
+    let held = restored::hosts_with_changed_holds(view, change);
+    hosts.chain(of_migrations).chain(held).chain(restored::hosts_with_contested_volumes(view, change)).collect()
 }
 
 /// The parts of a host that decide its start lease and the order for its keeper.

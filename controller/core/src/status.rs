@@ -12,12 +12,14 @@ use berth_model::vm::{
 use berth_model::volume::Volume;
 use berth_model::{Condition, ConditionStatus, HostUid, Timestamp};
 use berth_state::Cluster;
+use berth_state::contested_volumes::OtherUser;
 
 use crate::failover::protection;
 
 pub fn derive_vm_status(view: &Cluster, vm: &Vm) -> VmStatus {
     let host = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host));
-    let mut status = vm_status_on(vm, host.map(AsRef::as_ref));
+    let explained = with_contested_volume(view, vm);
+    let mut status = vm_status_on(explained.as_ref().unwrap_or(vm), host.map(AsRef::as_ref));
     if let Some(entry) = view.awaited_cold_move(vm).filter(|_| status.phase == VmPhase::Stopped) {
         let wait = if entry.waits_for.is_empty() { String::new() } else { format!("; {}", entry.waits_for) };
         (status.phase, status.message) =
@@ -33,6 +35,27 @@ pub fn derive_vm_status(view: &Cluster, vm: &Vm) -> VmStatus {
     status.conditions.extend(protection::condition(view, vm));
     status.conditions.sort_by(|a, b| a.kind.cmp(&b.kind));
     status
+}
+
+/// The VM with the cause of its wait, if that is a volume. Its host knows only that the leader holds it back.
+fn with_contested_volume(view: &Cluster, vm: &Vm) -> Option<Vm> {
+    let observed = vm.observed.as_ref().filter(|observed| observed.has_trouble("AwaitsPermission"))?;
+    let (volume, user) = view.contested_volume(vm)?;
+    let cause = match user {
+        OtherUser::Unreported(host) => {
+            format!("may be in use on host {}, which has not reported since the restore", host.meta.name)
+        }
+        OtherUser::Orphan(host, orphan) => format!(
+            "is in use by the orphan {} on host {}; detach it here, then adopt or remove the orphan",
+            orphan.name, host.meta.name
+        ),
+        OtherUser::Vm(user) => format!(
+            "is still in use by VM {}, which got it after the restored backup; if that guest does not release it, stop it",
+            user.meta.name
+        ),
+    };
+    let trouble = Some(("AwaitsPermission".into(), format!("it waits for volume {}, which {cause}", volume.meta.name)));
+    Some(Vm { observed: Some(Observed { trouble, ..observed.clone() }), ..vm.clone() })
 }
 
 /// The status of a VM that is placed on this host, or on none, without the conditions `Isolated`, `Migrating`,

@@ -140,6 +140,8 @@ pub struct Cluster {
     pub(crate) hosts_by_kind: crate::host_kinds::HostsByKind,
     /// Index: VMs with a hold.
     pub(crate) held_vms: OrdSet<VmUid>,
+    /// Index: VMs whose guests have a volume that does not belong to them.
+    pub(crate) stray_users: OrdMap<VolumeUid, OrdSet<VmUid>>,
     /// Index: VMs that hosts list as orphans, or that were evicted from them.
     pub(crate) unfenced_hosts: OrdMap<VmUid, OrdSet<HostUid>>,
     /// Index: hosts that have not reported their VMs since a restore from a backup.
@@ -524,6 +526,7 @@ impl Cluster {
     /// Updates the indices after a VM changed.
     pub(crate) fn index_vm<'a>(&mut self, before: Option<&'a Vm>, after: Option<&'a Vm>) {
         self.index_budgets_of_vm(before, after);
+        self.index_stray_volumes(before, after);
         let nics = |vm: Option<&'a Vm>| vm.into_iter().flat_map(Vm::all_nics);
         if !nics(before).eq(nics(after))
             && let Some(vm) = after.or(before)

@@ -12,6 +12,7 @@ use berth_model::vm::{Resources, Vm};
 use berth_model::{HostUid, VmUid, VolumeUid};
 
 use crate::cluster::{self, Cluster};
+use crate::contested_volumes::stray_volumes;
 use crate::ipam::Ipam;
 use crate::ledger::HostBookings;
 use crate::mobility::{second_booking, spare_files};
@@ -72,6 +73,11 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
     }
     if !cluster.held_vms.iter().copied().eq(cluster.vms.values().filter(|vm| vm.hold.is_some()).map(|vm| vm.uid())) {
         broken.push("the index of held VMs differs from their holds".into());
+    }
+    let strays = cluster.vms.values().flat_map(|vm| stray_volumes(vm).into_iter().map(|volume| (volume, vm.uid())));
+    let indexed = cluster.stray_users.iter().flat_map(|(volume, users)| users.iter().map(|vm| (*volume, *vm)));
+    if !indexed.eq(strays.collect::<BTreeSet<_>>()) {
+        broken.push("the index of stray volumes differs from what hosts have reported".into());
     }
     check_groupings(cluster, &mut broken);
     check_hosts(cluster, &mut broken);

@@ -16,6 +16,7 @@ pub mod ceph;
 pub mod claims;
 pub mod cluster;
 pub mod command;
+pub mod contested_volumes;
 pub mod digest;
 pub mod drains;
 pub mod failover;

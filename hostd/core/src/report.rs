@@ -280,16 +280,17 @@ fn reported_devices(
 ) -> (u64, Vec<DeviceKey>) {
     // A QEMU that hangs may be in the middle of taking a device.
     let hangs = observed.is_some_and(|observed| observed.qemu == QemuState::Hangs);
+    let active = observed.filter(|observed| observed.state.is_active());
+    let devices = active.into_iter().flat_map(|observed| &observed.devices).map(ObservedDevice::key);
     if !fresh || hangs || progress.step_in_progress.is_some() {
-        return before.map_or_default(|before| (before.plug_count, before.plugged.clone()));
+        // The count 0 confirms no change. A restored cluster still needs the devices, to keep them from other VMs.
+        return before.map_or_else(|| (0, devices.collect()), |before| (before.plug_count, before.plugged.clone()));
     }
     let count = match entry {
         LedgerEntry::Present(desired_vm) => desired_vm.plug_count,
         LedgerEntry::Absent(_) => 0,
     };
-    let devices =
-        observed.filter(|observed| observed.state.is_active()).into_iter().flat_map(|observed| &observed.devices);
-    (count, devices.map(ObservedDevice::key).collect())
+    (count, devices.collect())
 }
 
 fn lost_pool_text(progress: &VmProgress) -> Option<String> {

@@ -201,6 +201,10 @@ pub struct Host {
 }
 
 impl Host {
+    pub fn has_running_orphan(&self, vm: VmUid) -> bool {
+        self.orphans.iter().any(|orphan| orphan.vm == vm && orphan.running)
+    }
+
     /// Kind of the condition that is false while the host cannot scan libvirt.
     pub const SCAN_CONDITION: &str = "DomainsSeen";
     /// Kind of the condition that is false while the renewal of the host's certificate is due, and fails.

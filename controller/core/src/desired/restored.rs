@@ -1,17 +1,22 @@
-//! Which entries change when a VM that may have migrated since a backup is held back, or released.
+//! Which entries change when a VM is held back or released, because it or one of its volumes may have moved since a backup.
 
-use berth_model::HostUid;
-use berth_model::host::{Eviction, Host};
+use berth_model::host::{Eviction, Host, Liveness, Orphan};
+use berth_model::{HostUid, VolumeUid};
+use berth_state::contested_volumes::stray_volumes;
 use berth_state::{Change, Cluster, ObjectVersions};
 
 use super::{ChangedVms, assigned_host};
 
-/// The hosts with VMs for which [`Cluster::may_have_migrated_since_backup`] may have changed. `view` shows the change.
+/// The hosts with VMs for which [`Cluster::may_have_migrated_since_backup`], or the wait for the reports of other hosts, may have
+/// changed. `view` shows the change.
 pub(super) fn hosts_with_changed_holds(view: &Cluster, change: &Change) -> Vec<(HostUid, ChangedVms)> {
     match &change.object {
         ObjectVersions::Vm { before: Some(before), after: Some(after) } => {
-            let has_changed = view.is_reported_running(before) != view.is_reported_running(after)
-                && view.unfenced_reason(after.uid()).is_some();
+            let [old, new] = [before, after].map(|vm| {
+                let observed = vm.observed.as_ref().filter(|_| view.is_reported_running(vm));
+                observed.map(|observed| &observed.plugged)
+            });
+            let has_changed = old != new && view.unfenced_reason(after.uid()).is_some();
             let host = assigned_host(after).filter(|_| has_changed);
             host.map(|host| (host, ChangedVms::Some([after.uid()].into()))).into_iter().collect()
         }
@@ -24,11 +29,44 @@ pub(super) fn hosts_with_changed_holds(view: &Cluster, change: &Change) -> Vec<(
                 let holds_vms = |host: &Host| is_silent(host) && host.inventory.machines.can_migrate();
                 if view.hosts.values().any(|host| holds_vms(host)) {
                     hosts.push((reported.uid(), ChangedVms::All));
-                } else if holds_vms(reported) {
+                } else if holds_vms(reported) || !view.awaits_reports() {
                     hosts.extend(view.hosts.keys().map(|host| (*host, ChangedVms::All)));
                 }
             }
             hosts
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// The hosts with VMs for which [`Cluster::contested_volume`] may have changed because of another guest.
+pub(super) fn hosts_with_contested_volumes(view: &Cluster, change: &Change) -> Vec<(HostUid, ChangedVms)> {
+    let holder_of = |volume: VolumeUid| {
+        let holder = view.volumes.get(&volume)?.holder?;
+        Some((assigned_host(view.vms.get(&holder)?)?, ChangedVms::Some([holder].into())))
+    };
+    match &change.object {
+        ObjectVersions::Vm { before, after } => {
+            let [old, new] = [before, after].map(|vm| vm.as_deref().map_or_default(stray_volumes));
+            old.symmetric_difference(&new).copied().filter_map(holder_of).collect()
+        }
+        ObjectVersions::Host { before: Some(before), after } => {
+            let orphans = after.as_ref().map_or(&[][..], |host| &host.orphans);
+            if before.orphans == orphans {
+                return Vec::new();
+            }
+            // Nobody knows any more which volumes it had. One that is adopted or removed had none of another VM.
+            let has_vanished = |orphan: &Orphan| {
+                let is_placed = view.vms.get(&orphan.vm).and_then(|vm| assigned_host(vm)) == Some(before.uid());
+                let is_alive = after.as_ref().is_some_and(|host| host.liveness == Liveness::Alive);
+                let is_decided = is_placed || is_alive && view.has_unconfirmed_eviction(before.uid(), orphan.vm);
+                orphan.running && !is_decided && orphans.iter().all(|listed| listed.vm != orphan.vm)
+            };
+            if before.orphans.iter().any(has_vanished) {
+                return view.hosts.keys().map(|host| (*host, ChangedVms::All)).collect();
+            }
+            let disks = view.orphan_placements_on(before.uid()).flat_map(|placement| &placement.disks);
+            disks.map(|disk| disk.volume).filter_map(holder_of).collect()
         }
         _ => Vec::new(),
     }
@@ -59,38 +97,86 @@ fn hosts_of_changed_evictions(
 #[cfg(test)]
 mod tests {
     use berth_model::host::Orphan;
-    use berth_model::session::{DesiredEntry, Report, VmReport};
-    use berth_model::testing::{full_report, host_uid, vm_spec};
+    use berth_model::session::{DesiredEntry, PlacedVm, Report, VmReport};
+    use berth_model::testing::{full_report, host_uid, vm_spec, vm_uid, volume_uid};
     use berth_model::vm::Observed;
+    use berth_model::volume::DiskBus;
     use berth_model::{Bytes, Incarnation};
     use berth_state::restore::start_next_incarnation;
+    use berth_state::storage::VolumeContent;
+    use berth_state::testing::drain::report_orphan_command;
     use berth_state::testing::migration::migrating_inventory;
+    use berth_state::testing::storage::create_volume_in;
     use berth_state::testing::{World, report_host_command};
+    use berth_state::{Body, Precondition};
 
-    use super::super::{SentSet, affected_hosts};
+    use super::super::{ChangedVms, SentSet, affected_hosts};
     use crate::testing::ReversingSeal;
+
+    /// Sends host 1 what has changed for its only VM.
+    fn follow_hold(world: &mut World, sent: &mut SentSet, is_held: &mut bool) {
+        let changes = std::mem::take(&mut world.changes);
+        let affected = changes.iter().flat_map(|change| affected_hosts(&world.cluster, change));
+        for (_, changed) in affected.filter(|(host, _)| *host == host_uid(1)) {
+            let entries = sent.update(&world.cluster, host_uid(1), &changed, &ReversingSeal).entries;
+            if let [DesiredEntry::Present(present)] = &entries[..] {
+                *is_held = present.storage.job.is_some();
+            }
+        }
+    }
 
     #[test]
     fn host_is_told_when_its_vm_is_held_and_released() {
         let mut world = World::with_migrating_hosts();
         let vm = world.add_running_vm(1, vm_spec(1, Bytes::mib(64)), 1);
         world.cluster = start_next_incarnation(&world.cluster, world.now, 0, Incarnation(0));
+        world.changes.clear();
         let (mut sent, mut is_held) = (SentSet::default(), false);
         let orphan = Orphan { vm, name: "default/vm-1".into(), running: true };
         let reports = [(1, None, true), (2, None, true), (3, None, false), (2, Some(orphan), true), (2, None, false)];
         for (host, orphan, must_be_held) in reports {
-            world.changes.clear();
             let report = Report { orphans: Some(orphan.into_iter().collect()), ..full_report(migrating_inventory()) };
             world.apply_ok(report_host_command(host, report));
-            let affected = world.changes.iter().flat_map(|change| affected_hosts(&world.cluster, change));
-            for (_, changed) in affected.filter(|(host, _)| *host == host_uid(1)) {
-                let entries = sent.update(&world.cluster, host_uid(1), &changed, &ReversingSeal).entries;
-                if let [DesiredEntry::Present(present)] = &entries[..] {
-                    is_held = present.storage.job.is_some();
-                }
-            }
+            follow_hold(&mut world, &mut sent, &mut is_held);
             assert_eq!(is_held, must_be_held, "after the report of host {host}");
         }
+    }
+
+    #[test]
+    fn host_is_told_while_a_shared_volume_may_be_in_use_elsewhere() {
+        let (mut world, volume) = (World::with_pools(), volume_uid(1));
+        let [vm, other] = [1, 2].map(|number| world.add_running_vm(number, vm_spec(1, Bytes::mib(64)), number));
+        world.apply_ok(create_volume_in(1, "nfs", VolumeContent::Spec));
+        let (bus, expect) = (DiskBus::Virtio, Precondition::default());
+        world.apply_ok(Body::AttachDisk { vm, volume, bus, read_only: false, serial: None, expect });
+        let inventory = world.cluster.hosts[&host_uid(1)].inventory.clone();
+        let Some(DesiredEntry::Present(entry)) =
+            SentSet::default().update(&world.cluster, host_uid(1), &ChangedVms::All, &ReversingSeal).entries.pop()
+        else {
+            panic!("the VM has no entry")
+        };
+        let placement = PlacedVm { vm: vm_uid(9), ..entry.desired.placed };
+        world.cluster = start_next_incarnation(&world.cluster, world.now, 0, Incarnation(0));
+        world.changes.clear();
+
+        let (mut sent, mut is_held) = (SentSet::default(), false);
+        let mut check = |world: &mut World, must_be_held: bool| {
+            follow_hold(world, &mut sent, &mut is_held);
+            assert_eq!(is_held, must_be_held);
+        };
+        for (host, must_be_held) in [(1, true), (2, false)] {
+            world.apply_ok(report_host_command(host, full_report(inventory.clone())));
+            check(&mut world, must_be_held);
+        }
+        for (volumes, must_be_held) in [(&[volume][..], true), (&[], false)] {
+            world.report_volumes(2, other, volumes);
+            check(&mut world, must_be_held);
+        }
+        world.apply_ok(report_orphan_command(2, placement.vm, true));
+        world.apply_ok(Body::NoteHoldings { host: host_uid(2), orphan_placements: vec![placement] });
+        check(&mut world, true);
+        world.apply_ok(report_host_command(2, Report { orphans: Some(Vec::new()), ..Report::default() }));
+        check(&mut world, false);
     }
 
     #[test]

@@ -213,6 +213,12 @@ pub(super) fn remove(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     let (target, orphan) = find_orphan(cluster, host, uid, expect)?;
+    // The state would forget that the orphan has the volume, and its holder would open it while that guest shuts down.
+    if cluster.remembers_evictions()
+        && let Some((contested, holder)) = cluster.volume_contested_by_orphan(&target, uid)
+    {
+        return Err(volume::volume_in_use_error(cluster, contested, holder));
+    }
     if cluster
         .vms
         .get(&uid)

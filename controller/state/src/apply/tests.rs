@@ -3,6 +3,7 @@
 mod accounts;
 mod authorization;
 mod ceph;
+mod contested_volumes;
 mod credentials;
 mod drains;
 mod failover;

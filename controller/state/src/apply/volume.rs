@@ -62,7 +62,7 @@ fn volume_rejection(volume: &Volume, action: &str, reason: String) -> Rejection 
     Rejection::VolumeOperationRejected { name: volume.meta.name.to_string(), action: action.into(), reason }
 }
 
-fn volume_in_use_error(cluster: &Cluster, volume: &Volume, holder: VmUid) -> Rejection {
+pub(super) fn volume_in_use_error(cluster: &Cluster, volume: &Volume, holder: VmUid) -> Rejection {
     let by = cluster.vms.get(&holder).map_or_else(|| holder.to_string(), |vm| vm.meta.name.to_string());
     Rejection::VolumeInUse { name: volume.meta.name.to_string(), used_by: by }
 }

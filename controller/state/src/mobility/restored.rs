@@ -25,7 +25,7 @@ impl Cluster {
             };
             host.liveness != Liveness::Lost && host.evictions.iter().any(is_of_orphan)
         };
-        if listing.any(|host| runs_as_orphan(host, vm.uid()) || removes_orphan(host)) {
+        if listing.any(|host| host.has_running_orphan(vm.uid()) || removes_orphan(host)) {
             return true;
         }
         let silent = self.hosts_awaiting_report.iter().filter_map(|host| self.hosts.get(host)).map(AsRef::as_ref);
@@ -43,7 +43,7 @@ impl Cluster {
             && assigned != host
             && is_down
             && !self.hosts_awaiting_report.contains(&assigned)
-            && self.hosts.get(&host).is_some_and(|host| runs_as_orphan(host, vm.uid()))
+            && self.hosts.get(&host).is_some_and(|host| host.has_running_orphan(vm.uid()))
             && self.may_have_migrated_since_backup(vm)
             && self.disk_files_of(vm).all(|(_, file)| file.host.is_none())
             && self.job_of_volume(self.boot_disk(vm).uid()).is_none()
@@ -66,8 +66,4 @@ impl Cluster {
         let never_started = DomainState::Stopped(StopReason::NeverStarted);
         has_reported && vm.observed.as_ref().is_some_and(|observed| observed.state != never_started)
     }
-}
-
-fn runs_as_orphan(host: &Host, vm: VmUid) -> bool {
-    host.orphans.iter().any(|orphan| orphan.vm == vm && orphan.running)
 }

@@ -249,7 +249,11 @@ impl Cluster {
         let location = |volume: &Volume| Some((volume.uid(), self.locate(&self.volume_file(volume)?)?));
         let job = self.job_of_volume(VolumeUid(vm.meta.uid)).filter(|job| !job.is_stream()).map(|job| job.meta.uid);
         // Hosts of every release start no VM that has a job. No job has the UID of a VM.
-        let is_held = || vm.hold == Some(berth_model::vm::Hold::Turn) || self.may_have_migrated_since_backup(vm);
+        let is_held = || {
+            vm.hold == Some(berth_model::vm::Hold::Turn)
+                || self.may_have_migrated_since_backup(vm)
+                || self.contested_volume(vm).is_some()
+        };
         let job = job.or_else(|| is_held().then_some(vm.meta.uid));
         VmStorage { locations: elsewhere.filter_map(location).collect(), job }
     }

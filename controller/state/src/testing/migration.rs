@@ -78,6 +78,14 @@ impl World {
         self.apply_ok(report_host_command(host, Report { number: 2, vms, ..Report::default() }));
     }
 
+    /// Reports that the guest of a VM runs with exactly these volumes.
+    pub fn report_volumes(&mut self, host: u32, vm: VmUid, volumes: &[berth_model::VolumeUid]) {
+        let mut observed = running(self.current_vm(vm));
+        observed.plugged = volumes.iter().copied().map(berth_model::vm::DeviceKey::Disk).collect();
+        let vms = vec![(vm, VmReport::Seen(observed))];
+        self.apply_ok(report_host_command(host, Report { number: 2, vms, ..Report::default() }));
+    }
+
     /// As many free threads of a host as the VM has CPUs, or fewer.
     pub fn free_threads(&self, vm: VmUid, host: HostUid) -> Vec<u32> {
         let (inventory, occupied) = (&self.cluster.hosts[&host].inventory, self.cluster.occupied_resources(host));

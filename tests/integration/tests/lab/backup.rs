@@ -8,7 +8,9 @@ use berth_integration::request;
 use berth_integration::{Api, Cli, Domain, World, error_code, print_duration, program_path, wait_until};
 use berth_proto::v1;
 
-use crate::storage::{assert_refused, berth, create_shared_pool, file_names, wait_until_no_job_runs};
+use crate::storage::{
+    assert_refused, berth, create_shared_pool, create_vm, file_names, wait_for_output, wait_until_no_job_runs,
+};
 use crate::{DOMAIN_CHANGE_TIMEOUT, status, uid};
 
 /// How long a host may take to connect to the only remaining controller.
@@ -42,6 +44,19 @@ impl DisasterCluster {
 
     fn stop_all(&self) {
         self.world.controllers().iter().for_each(|member| self.world.stop(member));
+    }
+
+    /// Returns the path of the backup.
+    async fn back_up(&self) -> String {
+        let file = self.world.lab().state_dir().join("berth.backup").to_str().unwrap().to_owned();
+        self.cli.run_ok(&["cluster", "backup", &file]).await;
+        file
+    }
+
+    fn restore(&self, file: &str) {
+        std::fs::rename(&self.data, self.data.with_extension("lost")).unwrap();
+        let (exit, output) = run_controller(&["restore", "--from", file, "--config", &self.config]);
+        assert_eq!(exit, Some(0), "{output}");
     }
 
     /// Starts only the first member, and waits until it serves requests and these hosts have reported.
@@ -224,8 +239,7 @@ async fn deleted_vm_leaves_its_shared_disk_to_an_unreported_orphan() {
     let world = &disaster.world;
     let pool = create_shared_pool(world, "shared", "shared-directory").await;
     berth(world, "vm create db --image tiny --cpus 1 --memory 128MiB --performance density --class shared").await;
-    let file = world.lab().state_dir().join("berth.backup").to_str().unwrap().to_owned();
-    disaster.cli.run_ok(&["cluster", "backup", &file]).await;
+    let file = disaster.back_up().await;
     berth(world, "vm migrate db").await;
     let migrated = disaster.wait_until_running("db").await;
     let disks = file_names(&pool, ".qcow2");
@@ -233,9 +247,7 @@ async fn deleted_vm_leaves_its_shared_disk_to_an_unreported_orphan() {
 
     disaster.stop_all();
     world.stop(&migrated.host);
-    std::fs::rename(&disaster.data, disaster.data.with_extension("lost")).unwrap();
-    let (exit, output) = run_controller(&["restore", "--from", &file, "--config", &disaster.config]);
-    assert_eq!(exit, Some(0), "{output}");
+    disaster.restore(&file);
     let mut others = world.hosts();
     others.retain(|host| *host != migrated.host);
     disaster.start_first_only(&others).await;
@@ -256,6 +268,28 @@ async fn deleted_vm_leaves_its_shared_disk_to_an_unreported_orphan() {
     assert_eq!(berth(world, "vm delete db").await.trim(), "deleted VM db");
     wait_until_no_job_runs(world).await;
     assert_eq!(file_names(&pool, ".qcow2"), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shared_volume_returns_to_its_vm_only_when_the_later_one_has_released_it() {
+    let disaster = DisasterCluster::up(2).await;
+    let world = &disaster.world;
+    create_shared_pool(world, "shared", "shared-directory").await;
+    berth(world, "volume create data --size 16MiB --class shared").await;
+    berth(world, &format!("{} --volume data", create_vm("earlier", "h1"))).await;
+    berth(world, &create_vm("later", "h2")).await;
+    let file = disaster.back_up().await;
+    for line in ["vm stop earlier --force", "vm disk detach earlier data", "vm disk attach later data"] {
+        berth(world, line).await;
+    }
+
+    disaster.stop_all();
+    disaster.restore(&file);
+    disaster.start_first_only(&world.hosts()).await;
+    // The idle guest never releases a disk.
+    wait_for_output(world, "vm show earlier", "it waits for volume data, which is still in use by VM later").await;
+    berth(world, "vm stop later --force").await;
+    disaster.wait_until_running("earlier").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -249,11 +249,15 @@ impl World {
     /// the disk after a restore.
     fn resume_guests_that_hold_disks(&mut self, state: &Cluster) {
         let obstacles: Vec<_> = state.trees_to_merge().filter_map(|tree| state.merge_obstacle(tree)).collect();
-        let troubles: Vec<_> = state.vms.values().filter_map(|vm| vm.observed.as_ref()?.trouble.as_ref()).collect();
+        let messages: Vec<_> = state.vms.values().map(|vm| status::derive_vm_status(state, vm).message).collect();
         for vm in state.vms.values().filter(|vm| vm.power.paused) {
             let holds_up_merge = obstacles.contains(&format!("VM {} has not released the volume yet", vm.meta.name));
-            let mention = format!("is still attached to VM {} on this host", vm.uid());
-            if holds_up_merge || troubles.iter().any(|(_, message)| message.contains(&mention)) {
+            let mentions = [
+                format!("is still attached to VM {} on this host", vm.uid()),
+                format!("is still in use by VM {},", vm.meta.name),
+            ];
+            let is_awaited = |message: &String| mentions.iter().any(|mention| message.contains(mention));
+            if holds_up_merge || messages.iter().any(is_awaited) {
                 self.submit(Operation::Resume(Target { name: vm.meta.name.to_string(), ..Target::default() }));
             }
         }
@@ -318,6 +322,10 @@ impl World {
                 let assigned_host = registered.and_then(|vm| vm.assignment.as_ref()).map(|assignment| assignment.host);
                 if assigned_host == Some(host.uid()) {
                     continue;
+                }
+                if let Some((volume, holder)) = state.volume_contested_by_orphan(host, orphan.vm) {
+                    let target = Target { name: state.vms[&holder].meta.name.to_string(), ..Target::default() };
+                    self.submit(Operation::DetachDisk(target, volume.meta.name.to_string()));
                 }
                 let (name, vm) = (host.meta.name.to_string(), orphan.vm.to_string());
                 let target = OrphanTarget { host: name, vm_uid: vm, ..OrphanTarget::default() };

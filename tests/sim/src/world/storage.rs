@@ -140,6 +140,7 @@ impl World {
             }
             if !is_read_only {
                 self.check_only_writer(&file, format_args!("{vm} on host {host}"));
+                self.check_no_other_vm_writes(&file, host, vm);
             }
             if location.is_none_or(|location| location.file.is_created_on_use) {
                 self.storage.files.entry(file.clone()).or_default().image = location.and_then(|at| at.file.image);

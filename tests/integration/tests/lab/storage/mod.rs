@@ -53,7 +53,7 @@ pub(crate) async fn wait_for_output(world: &World, line: &str, text: &str) {
 }
 
 /// The command that creates a small VM from the image `tiny` on this host.
-fn create_vm(name: &str, host: &str) -> String {
+pub(crate) fn create_vm(name: &str, host: &str) -> String {
     format!(
         "vm create {name} --image tiny --cpus 1 --memory 128MiB --performance standard --on-hosts kubernetes.io/hostname={host}"
     )

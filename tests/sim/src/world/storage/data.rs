@@ -11,7 +11,7 @@ use berth_model::mobility::MigrationState;
 use berth_model::storage::{DiskCopy, DiskFile, Job, JobAction, JobResult, VolumeRole};
 use berth_model::vm::Vm;
 use berth_model::volume::Volume;
-use berth_model::{Uid, VolumeUid};
+use berth_model::{Uid, VmUid, VolumeUid};
 use berth_state::{Batch, Body, Change, CommandAnswer, ObjectVersions};
 
 use super::FileKey;
@@ -67,6 +67,15 @@ impl World {
         let other = guest.or_else(|| task.map(|host| format!("a task on host {host}")));
         if let Some(other) = other.filter(|_| self.restored_at == 0) {
             self.checker.record_violation(ONE_WRITER, format_args!("{writer} opens {file:?}, which {other} writes"));
+        }
+    }
+
+    /// Also after a restore, no guest gets a volume that the guest of another VM writes on another host.
+    pub(super) fn check_no_other_vm_writes(&mut self, file: &FileKey, host: usize, vm: VmUid) {
+        let writer = self.storage.users_of(file).find(|(on, user, may_write)| *may_write && *on != host && *user != vm);
+        if let Some((on, user, _)) = writer {
+            let details = format_args!("{vm} on host {host} opens {file:?}, which {user} on host {on} writes");
+            self.checker.record_violation(ONE_WRITER, details);
         }
     }
 

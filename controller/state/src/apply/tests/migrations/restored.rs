@@ -110,6 +110,8 @@ fn vm_that_did_not_migrate_is_not_held() {
     restore(&mut world);
     let mut known = world.clone();
     first_report(&mut known, 1, vec![(vm, VmReport::Seen(running(world.current_vm(vm))))], Vec::new());
+    assert!(is_held(&known, vm), "its shared volume may have passed to another VM");
+    known.report_volumes(1, vm, &world.current_vm(vm).all_volumes().collect::<Vec<_>>());
     assert!(!is_held(&known, vm), "its host has run it");
 
     first_report(&mut world, 1, Vec::new(), Vec::new());

@@ -1,0 +1,79 @@
+//! Volumes that a guest has, although a restored state calls them free or gives them to another VM.
+
+use berth_model::session::PlacedVm;
+use berth_model::testing::{self, host_uid, vm_spec, vm_uid, volume_uid};
+use berth_model::vm::RunStrategy;
+use berth_model::volume::DiskBus;
+use berth_model::{Bytes, VmUid};
+
+use super::orphans::orphan_placement;
+use crate::storage::VolumeContent;
+use crate::testing::World;
+use crate::testing::drain::report_orphan_command;
+use crate::testing::storage::{create_volume_in, move_volume};
+use crate::{Body, Precondition, Rejection};
+
+const ANY: Precondition = Precondition { revision: None };
+
+fn attach(vm: VmUid) -> Body {
+    Body::AttachDisk { vm, volume: volume_uid(1), bus: DiskBus::Virtio, read_only: false, serial: None, expect: ANY }
+}
+
+/// VMs 1 and 2 run on the hosts with their numbers, and volume 1 is free in a shared pool.
+fn world_at(version: u32) -> World {
+    let mut world = World::with_pools_at(version);
+    for number in 1..=2 {
+        world.add_running_vm(number, vm_spec(1, Bytes::mib(64)), number);
+    }
+    world.apply_ok(create_volume_in(1, "nfs", VolumeContent::Spec));
+    world.finish_jobs(true);
+    world
+}
+
+#[test]
+fn free_volume_is_left_alone_while_a_guest_has_it() {
+    let delete = Body::DeleteVolume { volume: volume_uid(1), expect: ANY };
+    for command in [attach(vm_uid(1)), move_volume("move", volume_uid(1), "san"), delete] {
+        let mut world = world_at(4);
+        world.report_volumes(2, vm_uid(2), &[volume_uid(1)]);
+        world.apply_rejected(command.clone());
+        world.report_volumes(2, vm_uid(2), &[]);
+        world.apply_ok(command);
+    }
+}
+
+#[test]
+fn guest_may_keep_the_free_volume_that_it_has() {
+    let mut world = world_at(4);
+    world.report_volumes(2, vm_uid(2), &[volume_uid(1)]);
+    world.apply_ok(attach(vm_uid(2)));
+    assert!(world.cluster.stray_users.is_empty());
+}
+
+#[test]
+fn version_3_attaches_such_a_volume_but_holds_its_vm_back() {
+    let mut world = world_at(3);
+    world.report_volumes(2, vm_uid(2), &[volume_uid(1)]);
+    world.apply_ok(attach(vm_uid(1)));
+    assert!(world.cluster.vm_storage(world.current_vm(vm_uid(1))).job.is_some());
+}
+
+#[test]
+fn running_orphan_is_not_removed_while_another_vm_waits_for_its_volume() {
+    let (mut world, host) = (world_at(4), host_uid(2));
+    world.apply_ok(attach(vm_uid(1)));
+    let resources = testing::resources(&world.cluster.hosts[&host].inventory, &vm_spec(2, Bytes::mib(64)), [6, 7], 0);
+    let disks = world.current_vm(vm_uid(1)).spec.disks.clone();
+    let placement = PlacedVm { disks, run: RunStrategy::Manual, ..orphan_placement(resources) };
+    let orphan = placement.vm;
+    world.apply_ok(report_orphan_command(2, orphan, true));
+    world.apply_ok(Body::NoteHoldings { host, orphan_placements: vec![placement] });
+    assert!(world.cluster.vm_storage(world.current_vm(vm_uid(1))).job.is_some());
+    let remove = Body::RemoveOrphan { host, vm: orphan, expect: ANY };
+    let refusal = world.apply_rejected(remove.clone());
+    assert!(matches!(refusal, Rejection::VolumeInUse { .. }), "{refusal}");
+
+    world.apply_ok(report_orphan_command(2, orphan, false));
+    assert_eq!(world.cluster.vm_storage(world.current_vm(vm_uid(1))).job, None);
+    world.apply_ok(remove);
+}

@@ -1,0 +1,100 @@
+//! Volumes that may have passed to another VM after the backup from which the cluster was restored (invariant: One writer per
+//! volume).
+//!
+//! The restored state gives such a volume back to its earlier VM, or calls it free, while the later one still has it. Not every
+//! shared pool has a lock that would keep a second host from opening it.
+
+use std::collections::BTreeSet;
+
+use berth_model::host::Host;
+use berth_model::session::PlacedVm;
+use berth_model::vm::{DeviceKey, Vm};
+use berth_model::volume::Volume;
+use berth_model::{HostUid, VmUid, VolumeUid};
+
+use crate::cluster::Cluster;
+
+/// What may have a volume besides the VM that holds it.
+#[derive(Clone, Copy, Debug)]
+pub enum OtherUser<'a> {
+    /// Any guest of this host, which has not reported since the restore.
+    Unreported(&'a Host),
+    Orphan(&'a Host, &'a PlacedVm),
+    Vm(&'a Vm),
+}
+
+/// The volumes that the guest of a VM has, although they do not belong to that VM.
+pub fn stray_volumes(vm: &Vm) -> BTreeSet<VolumeUid> {
+    let observed = vm.observed.as_ref().filter(|_| vm.assignment.is_some());
+    let plugged = observed.into_iter().flat_map(|observed| &observed.plugged);
+    plugged.filter_map(DeviceKey::volume).filter(|volume| vm.all_volumes().all(|own| own != *volume)).collect()
+}
+
+impl Cluster {
+    pub(crate) fn index_stray_volumes(&mut self, before: Option<&Vm>, after: Option<&Vm>) {
+        let Some(vm) = after.or(before).map(Vm::uid) else { return };
+        let (old, new) = (before.map_or_default(stray_volumes), after.map_or_default(stray_volumes));
+        for volume in old.difference(&new) {
+            let mut users = self.stray_users.remove(volume).unwrap_or_default();
+            users.remove(&vm);
+            if !users.is_empty() {
+                self.stray_users.insert(*volume, users);
+            }
+        }
+        for volume in new.difference(&old) {
+            self.stray_users.entry(*volume).or_default().insert(vm);
+        }
+    }
+
+    /// The VMs whose guests have a volume that does not belong to them, each with its host.
+    fn stray_users_of(&self, volume: VolumeUid) -> impl Iterator<Item = (&Vm, HostUid)> {
+        let users = self.stray_users.get(&volume).into_iter().flatten().filter_map(|vm| self.vms.get(vm));
+        users.filter_map(|vm| Some((vm.as_ref(), vm.assignment.as_ref()?.host)))
+    }
+
+    /// The host of such a VM, other than `but`. Earlier cluster versions ignore them, because their logs must replay unchanged.
+    pub(crate) fn host_of_stray_user(&self, volume: VolumeUid, but: Option<VmUid>) -> Option<&Host> {
+        let (_, host) = self.stray_users_of(volume).find(|(user, _)| Some(user.uid()) != but)?;
+        self.hosts.get(&host).filter(|_| self.remembers_evictions()).map(AsRef::as_ref)
+    }
+
+    /// A shared volume of this VM that its host must not open, because a guest of another host may have it. A host sees its own
+    /// guests.
+    pub fn contested_volume(&self, vm: &Vm) -> Option<(&Volume, OtherUser<'_>)> {
+        let own_host = vm.assignment.as_ref()?.host;
+        let volumes = vm.spec.disks.iter().filter_map(|disk| self.volumes.get(&disk.volume));
+        let mut shared = volumes.filter(|volume| self.is_shared_pool(volume.storage.pool_name()));
+        shared.find_map(|volume| Some((volume.as_ref(), self.other_user(volume.uid(), vm, own_host)?)))
+    }
+
+    fn other_user(&self, volume: VolumeUid, holder: &Vm, own_host: HostUid) -> Option<OtherUser<'_>> {
+        if let Some((user, _)) = self.stray_users_of(volume).find(|(_, host)| *host != own_host) {
+            return Some(OtherUser::Vm(user));
+        }
+        for ((host, orphan), placement) in &self.orphan_placements {
+            if *host != own_host
+                && *orphan != holder.uid()
+                && placement.disks.iter().any(|disk| disk.volume == volume)
+                && let Some(host) = self.hosts.get(host).filter(|host| host.has_running_orphan(*orphan))
+            {
+                return Some(OtherUser::Orphan(host, placement));
+            }
+        }
+        let silent = self.hosts_awaiting_report.iter().find(|host| **host != own_host)?;
+        // A volume that its guest still has was not passed on.
+        let is_plugged = holder.observed.as_ref().is_some_and(|seen| seen.plugged.contains(&DeviceKey::Disk(volume)));
+        if is_plugged && self.is_reported_running(holder) {
+            return None;
+        }
+        self.hosts.get(silent).map(|host| OtherUser::Unreported(host))
+    }
+
+    /// A shared volume that a running orphan has, and the other VM to which it belongs.
+    pub fn volume_contested_by_orphan(&self, host: &Host, orphan: VmUid) -> Option<(&Volume, VmUid)> {
+        let placement =
+            self.orphan_placements.get(&(host.uid(), orphan)).filter(|_| host.has_running_orphan(orphan))?;
+        let volumes = placement.disks.iter().filter_map(|disk| self.volumes.get(&disk.volume));
+        let mut shared = volumes.filter(|volume| self.is_shared_pool(volume.storage.pool_name()));
+        shared.find_map(|volume| Some((volume.as_ref(), volume.holder.filter(|holder| *holder != orphan)?)))
+    }
+}
