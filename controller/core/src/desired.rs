@@ -11,6 +11,7 @@ use berth_model::storage::VmStorage;
 use berth_model::vm::{Nic, NicSpec, Resources, Vm, VmSpec};
 use berth_model::volume::Disk;
 use berth_model::{Epoch, HostUid, Incarnation, Stamp, VmUid};
+use berth_state::contested_volumes::OtherUser;
 use berth_state::record::decode_seed_data;
 use berth_state::{Change, Cluster, ObjectVersions};
 
@@ -60,6 +61,8 @@ pub(crate) struct SentSet {
     pub(crate) is_boot_unknown: bool,
     /// VMs that were sent with such a hold in advance.
     held_in_advance: BTreeSet<VmUid>,
+    /// VMs that wait for an orphan with one of their volumes. No change names them when that orphan is gone.
+    held_for_orphans: BTreeSet<VmUid>,
 }
 
 /// Difference to what was sent before.
@@ -93,6 +96,7 @@ impl SentSet {
             evictions.iter().map(|ended| ended.vm).chain(view.vms_on(host).map(|vm| vm.uid())).chain(migrating)
         };
         let mut unopened = std::mem::take(&mut self.unreadable);
+        unopened.append(&mut self.held_for_orphans);
         if !self.is_boot_unknown {
             unopened.append(&mut self.held_in_advance);
         }
@@ -106,6 +110,11 @@ impl SentSet {
             let placed = view.vms.get(&vm).and_then(|vm| Some((vm, placement_on(view, vm, host)?)));
             let entry = match (placed, evictions.iter().find(|ended| ended.vm == vm)) {
                 (Some((vm, mut placement)), _) => {
+                    if placement.storage.job.is_some()
+                        && let Some((_, OtherUser::Orphan(..))) = view.contested_volume(vm)
+                    {
+                        self.held_for_orphans.insert(vm.uid());
+                    }
                     if self.is_boot_unknown && view.takes_turn(vm) {
                         placement.storage.job.get_or_insert(vm.meta.uid);
                         self.held_in_advance.insert(vm.uid());

@@ -46,7 +46,7 @@ fn with_contested_volume(view: &Cluster, vm: &Vm) -> Option<Vm> {
             format!("may be in use on host {}, which has not reported since the restore", host.meta.name)
         }
         OtherUser::Orphan(host, orphan) => format!(
-            "is in use by the orphan {} on host {}; detach it here, then adopt or remove the orphan",
+            "is in use by the orphan {} on host {}; detach it from this VM, then adopt or remove the orphan",
             orphan.name, host.meta.name
         ),
         OtherUser::Vm(user) => format!(
@@ -54,7 +54,8 @@ fn with_contested_volume(view: &Cluster, vm: &Vm) -> Option<Vm> {
             user.meta.name
         ),
     };
-    let trouble = Some(("AwaitsPermission".into(), format!("it waits for volume {}, which {cause}", volume.meta.name)));
+    let trouble =
+        Some(("AwaitsPermission".into(), format!("it waits for volume {}, which {cause}", view.volume_label(volume))));
     Some(Vm { observed: Some(Observed { trouble, ..observed.clone() }), ..vm.clone() })
 }
 

@@ -142,6 +142,8 @@ pub struct Cluster {
     pub(crate) held_vms: OrdSet<VmUid>,
     /// Index: VMs whose guests have a volume that does not belong to them.
     pub(crate) stray_users: OrdMap<VolumeUid, OrdSet<VmUid>>,
+    /// Index: the orphan placements that have each volume.
+    pub(crate) orphans_by_volume: OrdMap<VolumeUid, OrdSet<(HostUid, VmUid)>>,
     /// Index: VMs that hosts list as orphans, or that were evicted from them.
     pub(crate) unfenced_hosts: OrdMap<VmUid, OrdSet<HostUid>>,
     /// Index: hosts that have not reported their VMs since a restore from a backup.
@@ -248,11 +250,13 @@ impl Cluster {
     pub(crate) fn put_orphan_placement(&mut self, host: HostUid, placement: PlacedVm) {
         self.remove_orphan_placement(host, placement.vm);
         self.digest_sum.add(DigestTag::ORPHAN_PLACEMENT, &[&record::encode_orphan_placement(host, &placement)]);
+        self.index_orphan(host, &placement);
         self.orphan_placements.insert((host, placement.vm), Arc::new(placement));
     }
 
     pub(crate) fn remove_orphan_placement(&mut self, host: HostUid, vm: VmUid) {
         if let Some(placement) = self.orphan_placements.remove(&(host, vm)) {
+            self.unindex_orphan(host, &placement);
             self.digest_sum.remove(DigestTag::ORPHAN_PLACEMENT, &[&record::encode_orphan_placement(host, &placement)]);
         }
     }

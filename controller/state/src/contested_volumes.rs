@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 
 use berth_model::host::Host;
 use berth_model::session::PlacedVm;
-use berth_model::vm::{DeviceKey, Vm};
+use berth_model::vm::{DeviceKey, Observed, Vm};
 use berth_model::volume::Volume;
 use berth_model::{HostUid, VmUid, VolumeUid};
+use imbl::{OrdMap, OrdSet};
 
 use crate::cluster::Cluster;
 
@@ -30,19 +31,35 @@ pub fn stray_volumes(vm: &Vm) -> BTreeSet<VolumeUid> {
     plugged.filter_map(DeviceKey::volume).filter(|volume| vm.all_volumes().all(|own| own != *volume)).collect()
 }
 
+fn remove_from_index<T: Ord + Clone>(index: &mut OrdMap<VolumeUid, OrdSet<T>>, volume: VolumeUid, user: &T) {
+    let mut users = index.remove(&volume).unwrap_or_default();
+    users.remove(user);
+    if !users.is_empty() {
+        index.insert(volume, users);
+    }
+}
+
 impl Cluster {
     pub(crate) fn index_stray_volumes(&mut self, before: Option<&Vm>, after: Option<&Vm>) {
         let Some(vm) = after.or(before).map(Vm::uid) else { return };
         let (old, new) = (before.map_or_default(stray_volumes), after.map_or_default(stray_volumes));
         for volume in old.difference(&new) {
-            let mut users = self.stray_users.remove(volume).unwrap_or_default();
-            users.remove(&vm);
-            if !users.is_empty() {
-                self.stray_users.insert(*volume, users);
-            }
+            remove_from_index(&mut self.stray_users, *volume, &vm);
         }
         for volume in new.difference(&old) {
             self.stray_users.entry(*volume).or_default().insert(vm);
+        }
+    }
+
+    pub(crate) fn index_orphan(&mut self, host: HostUid, placement: &PlacedVm) {
+        for disk in &placement.disks {
+            self.orphans_by_volume.entry(disk.volume).or_default().insert((host, placement.vm));
+        }
+    }
+
+    pub(crate) fn unindex_orphan(&mut self, host: HostUid, placement: &PlacedVm) {
+        for disk in &placement.disks {
+            remove_from_index(&mut self.orphans_by_volume, disk.volume, &(host, placement.vm));
         }
     }
 
@@ -58,32 +75,35 @@ impl Cluster {
         self.hosts.get(&host).filter(|_| self.remembers_evictions()).map(AsRef::as_ref)
     }
 
-    /// A shared volume of this VM that its host must not open, because a guest of another host may have it. A host sees its own
+    /// A shared disk of this VM that its host must not open, because a guest of another host may have it. A host sees its own
     /// guests.
-    pub fn contested_volume(&self, vm: &Vm) -> Option<(&Volume, OtherUser<'_>)> {
+    pub fn contested_volume<'a>(&'a self, vm: &'a Vm) -> Option<(&'a Volume, OtherUser<'a>)> {
         let own_host = vm.assignment.as_ref()?.host;
-        let volumes = vm.spec.disks.iter().filter_map(|disk| self.volumes.get(&disk.volume));
-        let mut shared = volumes.filter(|volume| self.is_shared_pool(volume.storage.pool_name()));
-        shared.find_map(|volume| Some((volume.as_ref(), self.other_user(volume.uid(), vm, own_host)?)))
+        let mut shared = self.stored_volumes_of(vm).filter(|volume| self.is_shared_pool(volume.storage.pool_name()));
+        shared.find_map(|volume| {
+            let user = self.known_user(volume.uid(), vm.uid(), Some(own_host));
+            Some((volume, user.or_else(|| self.unreported_user(volume, vm, own_host))?))
+        })
     }
 
-    fn other_user(&self, volume: VolumeUid, holder: &Vm, own_host: HostUid) -> Option<OtherUser<'_>> {
-        if let Some((user, _)) = self.stray_users_of(volume).find(|(_, host)| *host != own_host) {
+    /// A guest that has the volume of `holder`, and is not on the host `but`.
+    pub(crate) fn known_user(&self, volume: VolumeUid, holder: VmUid, but: Option<HostUid>) -> Option<OtherUser<'_>> {
+        if let Some((user, _)) = self.stray_users_of(volume).find(|(_, host)| Some(*host) != but) {
             return Some(OtherUser::Vm(user));
         }
-        for ((host, orphan), placement) in &self.orphan_placements {
-            if *host != own_host
-                && *orphan != holder.uid()
-                && placement.disks.iter().any(|disk| disk.volume == volume)
-                && let Some(host) = self.hosts.get(host).filter(|host| host.has_running_orphan(*orphan))
-            {
-                return Some(OtherUser::Orphan(host, placement));
-            }
-        }
+        let orphans = self.orphans_by_volume.get(&volume).into_iter().flatten();
+        orphans.filter(|(host, orphan)| Some(*host) != but && *orphan != holder).find_map(|key @ (host, orphan)| {
+            let host = self.hosts.get(host).filter(|host| host.has_running_orphan(*orphan))?;
+            Some(OtherUser::Orphan(host, self.orphan_placements.get(key)?))
+        })
+    }
+
+    fn unreported_user(&self, volume: &Volume, holder: &Vm, own_host: HostUid) -> Option<OtherUser<'_>> {
         let silent = self.hosts_awaiting_report.iter().find(|host| **host != own_host)?;
         // A volume that its guest still has was not passed on.
-        let is_plugged = holder.observed.as_ref().is_some_and(|seen| seen.plugged.contains(&DeviceKey::Disk(volume)));
-        if is_plugged && self.is_reported_running(holder) {
+        let is_plugged =
+            |seen: &Observed| volume.is_boot_disk() || seen.plugged.contains(&DeviceKey::Disk(volume.uid()));
+        if self.is_reported_running(holder) && holder.observed.as_ref().is_some_and(is_plugged) {
             return None;
         }
         self.hosts.get(silent).map(|host| OtherUser::Unreported(host))

@@ -12,7 +12,6 @@ use berth_model::vm::{Resources, Vm};
 use berth_model::{HostUid, VmUid, VolumeUid};
 
 use crate::cluster::{self, Cluster};
-use crate::contested_volumes::stray_volumes;
 use crate::ipam::Ipam;
 use crate::ledger::HostBookings;
 use crate::mobility::{second_booking, spare_files};
@@ -74,11 +73,7 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
     if !cluster.held_vms.iter().copied().eq(cluster.vms.values().filter(|vm| vm.hold.is_some()).map(|vm| vm.uid())) {
         broken.push("the index of held VMs differs from their holds".into());
     }
-    let strays = cluster.vms.values().flat_map(|vm| stray_volumes(vm).into_iter().map(|volume| (volume, vm.uid())));
-    let indexed = cluster.stray_users.iter().flat_map(|(volume, users)| users.iter().map(|vm| (*volume, *vm)));
-    if !indexed.eq(strays.collect::<BTreeSet<_>>()) {
-        broken.push("the index of stray volumes differs from what hosts have reported".into());
-    }
+    check_other_users_of_volumes(cluster, &mut broken);
     check_groupings(cluster, &mut broken);
     check_hosts(cluster, &mut broken);
     check_networks(cluster, &mut broken);
@@ -153,6 +148,19 @@ fn check_versions(cluster: &Cluster, broken: &mut Vec<String>) {
         if required > info.version.max(berth_stored::FIRST_CLUSTER_VERSION) {
             broken.push(format!("{kind} {name} has a field of cluster version {required} at version {}", info.version));
         }
+    }
+}
+
+fn check_other_users_of_volumes(cluster: &Cluster, broken: &mut Vec<String>) {
+    let mut rebuilt = Cluster::default();
+    for vm in cluster.vms.values() {
+        rebuilt.index_stray_volumes(None, Some(vm));
+    }
+    for ((host, _), placement) in &cluster.orphan_placements {
+        rebuilt.index_orphan(*host, placement);
+    }
+    if rebuilt.stray_users != cluster.stray_users || rebuilt.orphans_by_volume != cluster.orphans_by_volume {
+        broken.push("the indices of other users of volumes differ from what hosts have reported".into());
     }
 }
 

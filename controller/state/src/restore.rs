@@ -69,7 +69,7 @@ pub fn start_next_incarnation(cluster: &Cluster, now: Timestamp, random: u64, at
     }
     end_migrations(&mut renewed, at);
     renewed.forget_running_backups();
-    renewed.orphan_placements = OrdMap::new();
+    (renewed.orphan_placements, renewed.orphans_by_volume) = (OrdMap::new(), OrdMap::new());
     renewed.forget_pool_images();
     renewed.cancel_drains_after_restore(at);
     renewed.updates.cancel_after_restore();

@@ -1,11 +1,11 @@
 //! Which entries change when a VM is held back or released, because it or one of its volumes may have moved since a backup.
 
-use berth_model::host::{Eviction, Host, Liveness, Orphan};
+use berth_model::host::{Eviction, Host, Orphan};
 use berth_model::{HostUid, VolumeUid};
 use berth_state::contested_volumes::stray_volumes;
 use berth_state::{Change, Cluster, ObjectVersions};
 
-use super::{ChangedVms, assigned_host};
+use super::{ChangedVms, assigned_host, migration};
 
 /// The hosts with VMs for which [`Cluster::may_have_migrated_since_backup`], or the wait for the reports of other hosts, may have
 /// changed. `view` shows the change.
@@ -27,10 +27,10 @@ pub(super) fn hosts_with_changed_holds(view: &Cluster, change: &Change) -> Vec<(
             let is_silent = |host: &Host| host.awaiting_report_since.is_some();
             if let Some(reported) = before.filter(|before| is_silent(before) && !after.is_some_and(is_silent)) {
                 let holds_vms = |host: &Host| is_silent(host) && host.inventory.machines.can_migrate();
-                if view.hosts.values().any(|host| holds_vms(host)) {
-                    hosts.push((reported.uid(), ChangedVms::All));
-                } else if holds_vms(reported) || !view.awaits_reports() {
+                if !view.awaits_reports() || holds_vms(reported) && !view.hosts.values().any(|host| holds_vms(host)) {
                     hosts.extend(view.hosts.keys().map(|host| (*host, ChangedVms::All)));
+                } else {
+                    hosts.push((reported.uid(), ChangedVms::All));
                 }
             }
             hosts
@@ -41,32 +41,34 @@ pub(super) fn hosts_with_changed_holds(view: &Cluster, change: &Change) -> Vec<(
 
 /// The hosts with VMs for which [`Cluster::contested_volume`] may have changed because of another guest.
 pub(super) fn hosts_with_contested_volumes(view: &Cluster, change: &Change) -> Vec<(HostUid, ChangedVms)> {
-    let holder_of = |volume: VolumeUid| {
-        let holder = view.volumes.get(&volume)?.holder?;
-        Some((assigned_host(view.vms.get(&holder)?)?, ChangedVms::Some([holder].into())))
+    let hosts_of_holder = |volume: VolumeUid| {
+        let holder = view.volumes.get(&volume).and_then(|volume| view.vms.get(&volume.holder?));
+        let own = holder.and_then(|vm| Some((assigned_host(vm)?, ChangedVms::Some([vm.uid()].into()))));
+        let migrating = holder.and_then(|vm| view.active_migration(vm.uid()));
+        own.into_iter().chain(migrating.into_iter().flat_map(|found| migration::both_hosts(found)))
     };
     match &change.object {
         ObjectVersions::Vm { before, after } => {
             let [old, new] = [before, after].map(|vm| vm.as_deref().map_or_default(stray_volumes));
-            old.symmetric_difference(&new).copied().filter_map(holder_of).collect()
+            old.symmetric_difference(&new).copied().flat_map(hosts_of_holder).collect()
         }
         ObjectVersions::Host { before: Some(before), after } => {
             let orphans = after.as_ref().map_or(&[][..], |host| &host.orphans);
             if before.orphans == orphans {
                 return Vec::new();
             }
-            // Nobody knows any more which volumes it had. One that is adopted or removed had none of another VM.
-            let has_vanished = |orphan: &Orphan| {
-                let is_placed = view.vms.get(&orphan.vm).and_then(|vm| assigned_host(vm)) == Some(before.uid());
-                let is_alive = after.as_ref().is_some_and(|host| host.liveness == Liveness::Alive);
-                let is_decided = is_placed || is_alive && view.has_unconfirmed_eviction(before.uid(), orphan.vm);
-                orphan.running && !is_decided && orphans.iter().all(|listed| listed.vm != orphan.vm)
-            };
-            if before.orphans.iter().any(has_vanished) {
-                return view.hosts.keys().map(|host| (*host, ChangedVms::All)).collect();
-            }
             let disks = view.orphan_placements_on(before.uid()).flat_map(|placement| &placement.disks);
-            disks.map(|disk| disk.volume).filter_map(holder_of).collect()
+            let mut hosts: Vec<_> = disks.map(|disk| disk.volume).flat_map(hosts_of_holder).collect();
+            // The state has forgotten its volumes, so each session checks its VMs that wait for an orphan.
+            let may_release_vms = |orphan: &Orphan| {
+                let is_placed = view.vms.get(&orphan.vm).and_then(|vm| assigned_host(vm)) == Some(before.uid());
+                // From this version on, one that was adopted or removed had no volume of another VM.
+                orphan.running && !orphans.contains(orphan) && !(is_placed && view.remembers_evictions())
+            };
+            if before.orphans.iter().any(may_release_vms) {
+                hosts.extend(view.hosts.keys().map(|host| (*host, ChangedVms::default())));
+            }
+            hosts
         }
         _ => Vec::new(),
     }

@@ -9,6 +9,7 @@ use berth_model::{Bytes, HostUid, Name, VolumeUid};
 use super::hardware::{HardwareMismatch, find_mismatch};
 use crate::claims::Operation;
 use crate::cluster::{Cluster, UnfencedReason};
+use crate::contested_volumes::OtherUser;
 use crate::volumes::VolumeObstacle;
 
 impl Cluster {
@@ -57,6 +58,11 @@ impl Cluster {
         let is_confirmed = vm.observed.as_ref().is_some_and(|observed| observed.plug_count >= vm.plug_count);
         if !is_confirmed || !vm.detaching.is_empty() {
             return Some("it waits until its disks and NICs are attached or detached".into());
+        }
+        if self.remembers_evictions()
+            && let Some((volume, OtherUser::Vm(_) | OtherUser::Orphan(..))) = self.contested_volume(vm)
+        {
+            return Some(format!("it waits for volume {}, which another guest has", self.volume_label(volume)));
         }
         self.unfenced_reason(vm.uid()).map(|reason| match reason {
             UnfencedReason::Orphan(host) | UnfencedReason::Evicted(host) => {

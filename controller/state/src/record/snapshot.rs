@@ -250,6 +250,7 @@ fn insert_value(cluster: &mut Cluster, kind: u16, body: &[u8]) -> Result<(), Rec
         }
         kind::SNAPSHOT_ORPHAN_PLACEMENT => {
             let (host, placement): (_, PlacedVm) = decode_record::<StoredOrphanPlacement, _>(kind, body)?;
+            cluster.index_orphan(host, &placement);
             cluster.orphan_placements.insert((host, placement.vm), Arc::new(placement));
         }
         kind::SNAPSHOT_HISTORY_BLOCK => cluster.history.restore_block(decode_record::<StoredBlock, _>(kind, body)?),

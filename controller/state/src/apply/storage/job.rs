@@ -108,10 +108,13 @@ fn release_boot_disk(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm) 
 }
 
 /// Whether another host has this VM as an orphan on the same boot disk, or has yet to say so after a restore. The operator may
-/// have deleted the VM only to adopt that.
+/// have deleted the VM only to adopt that. Or the disk has become a volume of another guest since the backup.
 fn may_be_used_by_orphan(cluster: &Cluster, vm: &Vm, boot_disk: &Volume) -> bool {
     if !cluster.remembers_evictions() || !cluster.is_shared_pool(boot_disk.storage.pool_name()) {
         return false;
+    }
+    if cluster.known_user(boot_disk.uid(), vm.uid(), None).is_some() {
+        return true;
     }
     let assigned = vm.assignment.as_ref().map(|assignment| assignment.host);
     let may_have_orphan = |host: &Host| {

@@ -1,16 +1,17 @@
 //! Volumes that a guest has, although a restored state calls them free or gives them to another VM.
 
-use berth_model::session::PlacedVm;
+use berth_model::failover::Protection;
+use berth_model::session::{PlacedVm, Report, VmReport};
 use berth_model::testing::{self, host_uid, vm_spec, vm_uid, volume_uid};
 use berth_model::vm::RunStrategy;
 use berth_model::volume::DiskBus;
-use berth_model::{Bytes, VmUid};
+use berth_model::{Bytes, Incarnation, Stamp, VmUid, VolumeUid};
 
 use super::orphans::orphan_placement;
 use crate::storage::VolumeContent;
-use crate::testing::World;
 use crate::testing::drain::report_orphan_command;
 use crate::testing::storage::{create_volume_in, move_volume};
+use crate::testing::{World, delete_vm_command, report_host_command};
 use crate::{Body, Precondition, Rejection};
 
 const ANY: Precondition = Precondition { revision: None };
@@ -56,6 +57,21 @@ fn version_3_attaches_such_a_volume_but_holds_its_vm_back() {
     world.report_volumes(2, vm_uid(2), &[volume_uid(1)]);
     world.apply_ok(attach(vm_uid(1)));
     assert!(world.cluster.vm_storage(world.current_vm(vm_uid(1))).job.is_some());
+}
+
+#[test]
+fn boot_disk_that_another_guest_has_is_neither_opened_nor_removed() {
+    let mut world = world_at(4);
+    let vm = world.add_protected_vm(3, Protection::Off, "nfs", 1);
+    world.report_volumes(2, vm_uid(2), &[VolumeUid(vm.0)]);
+    assert!(world.cluster.vm_storage(world.current_vm(vm)).job.is_some());
+    let delay = world.cluster.migration_delay(world.current_vm(vm));
+    assert_eq!(delay.as_deref(), Some("it waits for volume vm/vm-3, which another guest has"));
+
+    world.apply_ok(delete_vm_command(vm));
+    let stamp = Stamp { incarnation: Incarnation(0), epoch: world.current_assignment(vm).epoch };
+    world.apply_ok(report_host_command(1, Report { vms: vec![(vm, VmReport::Gone(stamp))], ..Report::default() }));
+    assert_eq!(world.cluster.volumes[&VolumeUid(vm.0)].holder, None);
 }
 
 #[test]
