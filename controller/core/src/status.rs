@@ -12,7 +12,6 @@ use berth_model::vm::{
 use berth_model::volume::Volume;
 use berth_model::{Condition, ConditionStatus, HostUid, Timestamp};
 use berth_state::Cluster;
-use berth_state::contested_volumes::OtherUser;
 
 use crate::failover::protection;
 
@@ -41,19 +40,7 @@ pub fn derive_vm_status(view: &Cluster, vm: &Vm) -> VmStatus {
 fn with_contested_volume(view: &Cluster, vm: &Vm) -> Option<Vm> {
     let observed = vm.observed.as_ref().filter(|observed| observed.has_trouble("AwaitsPermission"))?;
     let (volume, user) = view.contested_volume(vm)?;
-    let cause = match user {
-        OtherUser::Unreported(host) => {
-            format!("may be in use on host {}, which has not reported since the restore", host.meta.name)
-        }
-        OtherUser::Orphan(host, orphan) => format!(
-            "is in use by the orphan {} on host {}; detach it from this VM, then adopt or remove the orphan",
-            orphan.name, host.meta.name
-        ),
-        OtherUser::Vm(user) => format!(
-            "is still in use by VM {}, which got it after the restored backup; if that guest does not release it, stop it",
-            user.meta.name
-        ),
-    };
+    let cause = user.describe();
     let trouble =
         Some(("AwaitsPermission".into(), format!("it waits for volume {}, which {cause}", view.volume_label(volume))));
     Some(Vm { observed: Some(Observed { trouble, ..observed.clone() }), ..vm.clone() })

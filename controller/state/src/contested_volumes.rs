@@ -24,6 +24,25 @@ pub enum OtherUser<'a> {
     Vm(&'a Vm),
 }
 
+impl OtherUser<'_> {
+    /// A clause with the volume as its subject.
+    pub fn describe(self) -> String {
+        match self {
+            Self::Unreported(host) => {
+                format!("may be in use on host {}, which has not reported since the restore", host.meta.name)
+            }
+            Self::Orphan(host, orphan) => format!(
+                "is in use by the orphan {} on host {}; detach it from any other VM, then adopt or remove the orphan",
+                orphan.name, host.meta.name
+            ),
+            Self::Vm(user) => format!(
+                "is still in use by VM {}, which got it after the restored backup; resume that VM if it is paused, or stop it",
+                user.meta.name
+            ),
+        }
+    }
+}
+
 /// The volumes that the guest of a VM has, although they do not belong to that VM.
 pub fn stray_volumes(vm: &Vm) -> BTreeSet<VolumeUid> {
     let observed = vm.observed.as_ref().filter(|_| vm.assignment.is_some());
@@ -96,6 +115,13 @@ impl Cluster {
             let host = self.hosts.get(host).filter(|host| host.has_running_orphan(*orphan))?;
             Some(OtherUser::Orphan(host, self.orphan_placements.get(key)?))
         })
+    }
+
+    /// Who else has a volume and how that ends, as a clause. Answers of earlier cluster versions keep their words.
+    pub(crate) fn describe_known_user(&self, volume: &Volume) -> Option<String> {
+        let holder = volume.holder.unwrap_or(VmUid(volume.meta.uid));
+        let user = self.known_user(volume.uid(), holder, None).filter(|_| self.remembers_evictions())?;
+        Some(user.describe())
     }
 
     fn unreported_user(&self, volume: &Volume, holder: &Vm, own_host: HostUid) -> Option<OtherUser<'_>> {

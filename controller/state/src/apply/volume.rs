@@ -148,6 +148,8 @@ pub(super) fn delete(
         let name = &host.meta.name;
         let reason = if cluster.has_orphan_on_kept_disk(host, current.uid()) {
             format!("it is the boot disk of an orphan on host {name}; adopt or remove that, see 'berth host orphans'")
+        } else if let Some(cause) = cluster.describe_known_user(&current) {
+            format!("it {cause}")
         } else {
             format!("a VM that ran on host {name} may still write to it; wait until the host reports again")
         };

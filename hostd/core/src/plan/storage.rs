@@ -26,7 +26,7 @@ impl VmContext<'_> {
                 "AwaitsPermission",
                 format!(
                     "{action} when the leader allows it: in its turn, or, after a restore of the cluster, when all hosts have \
-                     reported; see 'berth host list' and 'berth host orphans'"
+                     reported and no other guest has its volumes; see 'berth host list' and 'berth host orphans'"
                 ),
             )),
             Some(VmStorage { job: Some(job), .. }) => {

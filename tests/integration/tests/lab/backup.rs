@@ -271,7 +271,7 @@ async fn deleted_vm_leaves_its_shared_disk_to_an_unreported_orphan() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shared_volume_returns_to_its_vm_only_when_the_later_one_has_released_it() {
+async fn restored_vm_waits_until_another_has_released_its_shared_volume() {
     let disaster = DisasterCluster::up(2).await;
     let world = &disaster.world;
     create_shared_pool(world, "shared", "shared-directory").await;

@@ -50,6 +50,9 @@ pub(super) fn claim_in_any_project(
     let label = cluster.volume_label(volume);
     claims::check(cluster.claim_on_volume(volume.uid()), Operation::Job)?;
     if let Some(host) = cluster.stale_writer_of(volume, None) {
+        if let Some(cause) = cluster.describe_known_user(volume) {
+            return Err(refused(format!("volume {label} {cause}")));
+        }
         let host = &host.meta.name;
         return Err(refused(format!("a VM of an ended placement on host {host} may still write to volume {label}")));
     }

@@ -37,7 +37,9 @@ fn free_volume_is_left_alone_while_a_guest_has_it() {
     for command in [attach(vm_uid(1)), move_volume("move", volume_uid(1), "san"), delete] {
         let mut world = world_at(4);
         world.report_volumes(2, vm_uid(2), &[volume_uid(1)]);
-        world.apply_rejected(command.clone());
+        let refusal = world.apply_rejected(command.clone()).to_string();
+        let is_attachment = matches!(command, Body::AttachDisk { .. });
+        assert!(is_attachment || refusal.contains("is still in use by VM vm-2"), "{refusal}");
         world.report_volumes(2, vm_uid(2), &[]);
         world.apply_ok(command);
     }
