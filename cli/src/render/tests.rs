@@ -170,7 +170,12 @@ fn one_host() -> v1::Host {
                 v1::ImageOnHost { found: Some(v1::image_on_host::Found::Refused("it has a backing file".into())) },
             ),
         ]),
-        orphans: vec![v1::Orphan { vm: "zzz".into(), called: "default/lost".into(), running: true }],
+        orphans: vec![v1::Orphan {
+            vm: "zzz".into(),
+            called: "default/lost".into(),
+            running: true,
+            ..v1::Orphan::default()
+        }],
         holdings: Vec::new(),
         r#use: Some(v1::HostUse {
             booked: vec![

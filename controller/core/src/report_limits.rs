@@ -19,6 +19,8 @@ const MAX_SHORT_TEXT_BYTES: usize = 256;
 const MAX_MESSAGES: usize = 64;
 /// Maximum number of VMs, of orphans, of images and of migrations.
 const MAX_OBJECTS: usize = 10_000;
+/// Well above what a VM can have.
+const MAX_VOLUMES_OF_ORPHAN: usize = 256;
 /// Maximum number of memory nodes and of hugepage pools.
 const MAX_NUMA_NODES: usize = 1024;
 /// Maximum number of machine types, of CPU models and of CPU features. QEMU knows a few hundred of each.
@@ -45,6 +47,11 @@ pub(crate) fn truncate_report(report: &mut Report) -> Result<(), String> {
         ("VMs", report.vms.len(), MAX_OBJECTS),
         ("images", report.images.len(), MAX_OBJECTS),
         ("orphans", report.orphans.as_ref().map_or(0, Vec::len), MAX_OBJECTS),
+        (
+            "volumes of an orphan",
+            report.orphans.iter().flatten().map(|orphan| orphan.volumes.len()).max().unwrap_or(0),
+            MAX_VOLUMES_OF_ORPHAN,
+        ),
         ("migrations", report.migrations.len(), MAX_OBJECTS),
         ("machine types", inventory.map_or(0, |found| found.machines.machine_types.len()), MAX_MACHINE_NAMES),
         ("CPU models", inventory.map_or(0, |found| found.machines.cpu_models.len()), MAX_MACHINE_NAMES),
@@ -123,7 +130,17 @@ pub(crate) fn truncate_report(report: &mut Report) -> Result<(), String> {
 /// had any of it.
 pub(crate) fn leave_out_later_fields(report: &mut Report, cluster_version: u32) -> bool {
     let had_details = cluster_version < 4 && leave_out_machine_details(report);
-    cluster_version < 3 && leave_out_migration_fields(report) || had_details
+    let had_disks = cluster_version < 4 && leave_out_disks_of_orphans(report);
+    cluster_version < 3 && leave_out_migration_fields(report) || had_details || had_disks
+}
+
+fn leave_out_disks_of_orphans(report: &mut Report) -> bool {
+    let mut had_any = false;
+    for orphan in report.orphans.iter_mut().flatten() {
+        had_any |= !std::mem::take(&mut orphan.volumes).is_empty();
+        had_any |= orphan.boot_file.take().is_some();
+    }
+    had_any
 }
 
 fn leave_out_machine_details(report: &mut Report) -> bool {
@@ -270,7 +287,7 @@ mod tests {
 
     #[test]
     fn excessive_counts_are_rejected() {
-        let orphan = Orphan { vm: vm_uid(1), name: "default/a".into(), running: true };
+        let orphan = Orphan::new(vm_uid(1), "default/a".into(), true);
         let mut report = Report { orphans: Some(vec![orphan; MAX_OBJECTS + 1]), ..Report::default() };
         assert_eq!(
             truncate_report(&mut report).unwrap_err(),

@@ -289,7 +289,7 @@ fn vm_with_orphan_is_not_placed() {
     let mut world = World::new();
     world.add_host(1, MachineShape::with_cores(8).inventory());
     let vm = world.add_vm(1, vm_spec(2, Bytes::mib(64)));
-    let orphan = berth_model::host::Orphan { vm, name: "default/vm-1".into(), running: true };
+    let orphan = berth_model::host::Orphan::new(vm, "default/vm-1".into(), true);
     world.apply_ok(report_host_command(1, Report { number: 2, orphans: Some(vec![orphan]), ..Report::default() }));
     let reason = "has a domain of this VM as an orphan; the VM is not started until the orphan is adopted or removed";
     assert_eq!(only_refusal(&world.cluster), reason);

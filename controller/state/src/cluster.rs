@@ -144,6 +144,8 @@ pub struct Cluster {
     pub(crate) stray_users: OrdMap<VolumeUid, OrdSet<VmUid>>,
     /// Index: the orphan placements that have each volume.
     pub(crate) orphans_by_volume: OrdMap<VolumeUid, OrdSet<(HostUid, VmUid)>>,
+    /// Index: the orphans that have each volume or boot file, according to their domains.
+    pub(crate) orphans_by_disk: OrdMap<berth_model::Uid, OrdSet<(HostUid, VmUid)>>,
     /// Index: VMs that hosts list as orphans, or that were evicted from them.
     pub(crate) unfenced_hosts: OrdMap<VmUid, OrdSet<HostUid>>,
     /// Index: hosts that have not reported their VMs since a restore from a backup.
@@ -301,6 +303,7 @@ impl Cluster {
     /// Updates the indices after a host changed.
     pub(crate) fn index_host<'a>(&mut self, before: Option<&'a Host>, after: Option<&'a Host>) {
         self.hosts_by_kind.update(before, after);
+        self.index_disks_of_orphans(before, after);
         if before.map(|host| &host.images) != after.map(|host| &host.images) {
             self.storage.index.update_images(before, after);
         }

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use berth_model::host::Host;
+use berth_model::host::{Host, Orphan};
 use berth_model::session::PlacedVm;
 use berth_model::vm::{DeviceKey, Observed, Vm};
 use berth_model::volume::Volume;
-use berth_model::{HostUid, VmUid, VolumeUid};
+use berth_model::{HostUid, Name, Uid, VmUid, VolumeUid};
 use imbl::{OrdMap, OrdSet};
 
 use crate::cluster::Cluster;
@@ -20,7 +20,7 @@ use crate::cluster::Cluster;
 pub enum OtherUser<'a> {
     /// Any guest of this host, which has not reported since the restore.
     Unreported(&'a Host),
-    Orphan(&'a Host, &'a PlacedVm),
+    Orphan(&'a Host, &'a Orphan),
     Vm(&'a Vm),
 }
 
@@ -50,11 +50,25 @@ pub fn stray_volumes(vm: &Vm) -> BTreeSet<VolumeUid> {
     plugged.filter_map(DeviceKey::volume).filter(|volume| vm.all_volumes().all(|own| own != *volume)).collect()
 }
 
-fn remove_from_index<T: Ord + Clone>(index: &mut OrdMap<VolumeUid, OrdSet<T>>, volume: VolumeUid, user: &T) {
-    let mut users = index.remove(&volume).unwrap_or_default();
+fn boots_from(orphan: &Orphan, volume: &Volume) -> bool {
+    orphan.boot_file == Some(volume.storage.file.unwrap_or(volume.meta.uid))
+}
+
+/// Each volume and boot file of the orphans of a host, with the host and the orphan.
+fn disks_of_orphans(host: &Host) -> BTreeSet<(Uid, (HostUid, VmUid))> {
+    let mut found = BTreeSet::new();
+    for orphan in &host.orphans {
+        let disks = orphan.volumes.iter().map(|volume| volume.0).chain(orphan.boot_file);
+        found.extend(disks.map(|disk| (disk, (host.uid(), orphan.vm))));
+    }
+    found
+}
+
+fn remove_from_index<K: Ord + Clone, T: Ord + Clone>(index: &mut OrdMap<K, OrdSet<T>>, disk: K, user: &T) {
+    let mut users = index.remove(&disk).unwrap_or_default();
     users.remove(user);
     if !users.is_empty() {
-        index.insert(volume, users);
+        index.insert(disk, users);
     }
 }
 
@@ -67,6 +81,16 @@ impl Cluster {
         }
         for volume in new.difference(&old) {
             self.stray_users.entry(*volume).or_default().insert(vm);
+        }
+    }
+
+    pub(crate) fn index_disks_of_orphans(&mut self, before: Option<&Host>, after: Option<&Host>) {
+        let (old, new) = (before.map_or_default(disks_of_orphans), after.map_or_default(disks_of_orphans));
+        for (disk, orphan) in old.difference(&new) {
+            remove_from_index(&mut self.orphans_by_disk, *disk, orphan);
+        }
+        for (disk, orphan) in new.difference(&old) {
+            self.orphans_by_disk.entry(*disk).or_default().insert(*orphan);
         }
     }
 
@@ -88,10 +112,32 @@ impl Cluster {
         users.filter_map(|vm| Some((vm.as_ref(), vm.assignment.as_ref()?.host)))
     }
 
-    /// The host of such a VM, other than `but`. Earlier cluster versions ignore them, because their logs must replay unchanged.
-    pub(crate) fn host_of_stray_user(&self, volume: VolumeUid, but: Option<VmUid>) -> Option<&Host> {
-        let (_, host) = self.stray_users_of(volume).find(|(user, _)| Some(user.uid()) != but)?;
-        self.hosts.get(&host).filter(|_| self.remembers_evictions()).map(AsRef::as_ref)
+    /// The orphans whose domains have this volume, attached or as their boot disk.
+    fn orphans_with(&self, volume: &Volume) -> impl Iterator<Item = (&Host, &Orphan)> + use<'_> {
+        let (own_host, file) = (volume.host, volume.storage.file);
+        let disks = [Some(volume.meta.uid), file].into_iter().flatten();
+        let listed = disks.filter_map(|disk| self.orphans_by_disk.get(&disk)).flatten();
+        // A volume that is created at its first use may have a file on each of several hosts.
+        listed.filter(move |(host, _)| own_host.is_none_or(|own| own == *host)).filter_map(|key| self.find_orphan(*key))
+    }
+
+    fn find_orphan(&self, (host, vm): (HostUid, VmUid)) -> Option<(&Host, &Orphan)> {
+        let host = self.hosts.get(&host)?;
+        Some((host, host.orphans.iter().find(|orphan| orphan.vm == vm)?))
+    }
+
+    /// The host of a VM other than `but` whose domain has a volume that the state does not give to it. Earlier cluster versions
+    /// ignore such VMs, because their logs must replay unchanged.
+    pub(crate) fn host_of_stray_user(&self, volume: &Volume, but: Option<VmUid>) -> Option<&Host> {
+        if !self.remembers_evictions() {
+            return None;
+        }
+        if let Some((_, host)) = self.stray_users_of(volume.uid()).find(|(user, _)| Some(user.uid()) != but) {
+            return self.hosts.get(&host).map(AsRef::as_ref);
+        }
+        // The orphan of a VM has the same boot disk as that VM, which has rules of its own.
+        let is_other = |orphan: &Orphan| Some(orphan.vm) != but && orphan.vm.0 != volume.meta.uid;
+        self.orphans_with(volume).find(|(_, orphan)| is_other(orphan)).map(|(host, _)| host)
     }
 
     /// A shared disk of this VM that its host must not open, because a guest of another host may have it. A host sees its own
@@ -100,27 +146,32 @@ impl Cluster {
         let own_host = vm.assignment.as_ref()?.host;
         let mut shared = self.stored_volumes_of(vm).filter(|volume| self.is_shared_pool(volume.storage.pool_name()));
         shared.find_map(|volume| {
-            let user = self.known_user(volume.uid(), vm.uid(), Some(own_host));
+            let user = self.known_user(volume, vm.uid(), Some(own_host));
             Some((volume, user.or_else(|| self.unreported_user(volume, vm, own_host))?))
         })
     }
 
     /// A guest that has the volume of `holder`, and is not on the host `but`.
-    pub(crate) fn known_user(&self, volume: VolumeUid, holder: VmUid, but: Option<HostUid>) -> Option<OtherUser<'_>> {
-        if let Some((user, _)) = self.stray_users_of(volume).find(|(_, host)| Some(*host) != but) {
+    pub(crate) fn known_user(&self, volume: &Volume, holder: VmUid, but: Option<HostUid>) -> Option<OtherUser<'_>> {
+        if let Some((user, _)) = self.stray_users_of(volume.uid()).find(|(_, host)| Some(*host) != but) {
             return Some(OtherUser::Vm(user));
         }
-        let orphans = self.orphans_by_volume.get(&volume).into_iter().flatten();
-        orphans.filter(|(host, orphan)| Some(*host) != but && *orphan != holder).find_map(|key @ (host, orphan)| {
-            let host = self.hosts.get(host).filter(|host| host.has_running_orphan(*orphan))?;
-            Some(OtherUser::Orphan(host, self.orphan_placements.get(key)?))
-        })
+        let placed = self.orphans_by_volume.get(&volume.uid()).into_iter().flatten();
+        let mut orphans = placed.filter_map(|key| self.find_orphan(*key)).chain(self.orphans_with(volume));
+        // A host does not see that a boot disk was a volume once.
+        let is_unseen = |host: &Host, orphan: &Orphan| Some(host.uid()) != but || boots_from(orphan, volume);
+        let found = orphans.find(|(host, orphan)| orphan.running && orphan.vm != holder && is_unseen(host, orphan));
+        found.map(|(host, orphan)| OtherUser::Orphan(host, orphan))
     }
 
     /// Who else has a volume and how that ends, as a clause. Answers of earlier cluster versions keep their words.
     pub(crate) fn describe_known_user(&self, volume: &Volume) -> Option<String> {
         let holder = volume.holder.unwrap_or(VmUid(volume.meta.uid));
-        let user = self.known_user(volume.uid(), holder, None).filter(|_| self.remembers_evictions())?;
+        let stopped = || {
+            let (host, orphan) = self.orphans_with(volume).find(|(_, orphan)| orphan.vm != holder)?;
+            Some(OtherUser::Orphan(host, orphan))
+        };
+        let user = self.known_user(volume, holder, None).or_else(stopped).filter(|_| self.remembers_evictions())?;
         Some(user.describe())
     }
 
@@ -136,11 +187,21 @@ impl Cluster {
     }
 
     /// A shared volume that a running orphan has, and the other VM to which it belongs.
-    pub fn volume_contested_by_orphan(&self, host: &Host, orphan: VmUid) -> Option<(&Volume, VmUid)> {
-        let placement =
-            self.orphan_placements.get(&(host.uid(), orphan)).filter(|_| host.has_running_orphan(orphan))?;
-        let volumes = placement.disks.iter().filter_map(|disk| self.volumes.get(&disk.volume));
+    pub fn volume_contested_by_orphan(&self, host: &Host, vm: VmUid) -> Option<(&Volume, VmUid)> {
+        let (_, orphan) = self.find_orphan((host.uid(), vm)).filter(|(_, orphan)| orphan.running)?;
+        let placed = self.orphan_placements.get(&(host.uid(), vm)).into_iter().flat_map(|placement| &placement.disks);
+        let uids = placed.map(|disk| &disk.volume).chain(&orphan.volumes);
+        let volumes = uids.filter_map(|uid| self.volumes.get(uid));
         let mut shared = volumes.filter(|volume| self.is_shared_pool(volume.storage.pool_name()));
-        shared.find_map(|volume| Some((volume.as_ref(), volume.holder.filter(|holder| *holder != orphan)?)))
+        shared.find_map(|volume| Some((volume.as_ref(), volume.holder.filter(|holder| *holder != vm)?)))
+    }
+
+    /// The volume that an orphan has taken over as its boot disk since the backup. Visits all volumes.
+    pub fn volume_taken_by_orphan(&self, host: HostUid, orphan: &Orphan) -> Option<&Volume> {
+        let is_unknown = !self.vms.contains_key(&orphan.vm) && !self.volumes.contains_key(&VolumeUid(orphan.vm.0));
+        orphan.boot_file.filter(|_| is_unknown)?;
+        let project: Name = orphan.name.split_once('/')?.0.parse().ok()?;
+        let mut volumes = self.volumes.values().map(AsRef::as_ref).filter(|volume| volume.meta.project == project);
+        volumes.find(|volume| boots_from(orphan, volume) && volume.host.is_none_or(|own| own == host))
     }
 }

@@ -159,7 +159,13 @@ fn check_other_users_of_volumes(cluster: &Cluster, broken: &mut Vec<String>) {
     for ((host, _), placement) in &cluster.orphan_placements {
         rebuilt.index_orphan(*host, placement);
     }
-    if rebuilt.stray_users != cluster.stray_users || rebuilt.orphans_by_volume != cluster.orphans_by_volume {
+    for host in cluster.hosts.values() {
+        rebuilt.index_disks_of_orphans(None, Some(host));
+    }
+    if rebuilt.stray_users != cluster.stray_users
+        || rebuilt.orphans_by_volume != cluster.orphans_by_volume
+        || rebuilt.orphans_by_disk != cluster.orphans_by_disk
+    {
         broken.push("the indices of other users of volumes differ from what hosts have reported".into());
     }
 }

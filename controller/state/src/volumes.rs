@@ -181,7 +181,7 @@ impl Cluster {
     /// A host on which such a domain, or a guest to which the volume does not belong, may write to it. In a shared pool, a VM
     /// that was evicted counts only once its host is alive again: an operator has confirmed that it does not run.
     pub(crate) fn stale_writer_of(&self, volume: &Volume, but: Option<VmUid>) -> Option<&Host> {
-        if let Some(host) = self.host_of_stray_user(volume.uid(), but) {
+        if let Some(host) = self.host_of_stray_user(volume, but) {
             return Some(host);
         }
         let hosts: BTreeSet<HostUid> = match volume.host {
@@ -201,7 +201,7 @@ impl Cluster {
     /// A host whose stale writer forbids deleting a volume. One that is off removes the file when it returns.
     pub(crate) fn writer_against_deletion(&self, volume: &Volume) -> Option<&Host> {
         let may_be_on = |host: &&Host| !(self.has_volumes_like_claims() && is_known_to_be_off(host));
-        self.host_of_stray_user(volume.uid(), None).or_else(|| self.stale_writer_of(volume, None).filter(may_be_on))
+        self.host_of_stray_user(volume, None).or_else(|| self.stale_writer_of(volume, None).filter(may_be_on))
     }
 
     /// The host to which a cold move has brought a VM that is not placed yet.

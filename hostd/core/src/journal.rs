@@ -262,6 +262,7 @@ mod tests {
                 name: "web".parse().unwrap(),
                 stamp: Stamp::default(),
                 restart_count: 3,
+                boot_file: None,
             },
             state,
             accelerator: Accelerator::Tcg,

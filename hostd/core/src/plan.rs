@@ -516,6 +516,9 @@ impl VmContext<'_> {
             plan.add_note(desired_vm.placed.vm, "NoVirtualFunction", message.into());
             return None;
         };
+        let default_file = desired_vm.placed.vm.0;
+        let boot_disk = locations.get(&berth_model::VolumeUid(default_file));
+        let boot_file = boot_disk.map(|location| location.file.id).filter(|file| *file != default_file);
         Some(Box::new(DomainSpec {
             metadata: DomainMetadata {
                 cluster,
@@ -524,6 +527,7 @@ impl VmContext<'_> {
                 name: desired_vm.placed.name.clone(),
                 stamp: desired_vm.stamp,
                 restart_count: desired_vm.placed.restart_count,
+                boot_file,
             },
             cpus: desired_vm.placed.cpus,
             memory: desired_vm.placed.memory,

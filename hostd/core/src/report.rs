@@ -284,7 +284,15 @@ fn reported_devices(
     let devices = active.into_iter().flat_map(|observed| &observed.devices).map(ObservedDevice::key);
     if !fresh || hangs || progress.step_in_progress.is_some() {
         // The count 0 confirms no change. A restored cluster still needs the devices, to keep them from other VMs.
-        return before.map_or_else(|| (0, devices.collect()), |before| (before.plug_count, before.plugged.clone()));
+        let (count, mut plugged) =
+            before.map_or_else(|| (0, devices.collect()), |before| (before.plug_count, before.plugged.clone()));
+        // So it also learns of a volume that a slow step gives to the guest, although the VM should not have it any more.
+        let is_desired = |device: &DeviceKey| entry.devices().iter().any(|desired| desired.key() == *device);
+        let attaching = progress.hotplug.attaching.iter().filter(|device| device.volume().is_some());
+        plugged.extend(attaching.filter(|device| !is_desired(device)));
+        plugged.sort_unstable();
+        plugged.dedup();
+        return (count, plugged);
     }
     let count = match entry {
         LedgerEntry::Present(desired_vm) => desired_vm.plug_count,

@@ -125,6 +125,8 @@ pub struct DomainMetadata {
     pub stamp: Stamp,
     /// The restart count that this run satisfies.
     pub restart_count: u64,
+    /// The file of the boot disk at the start, if that is not named after the VM. Daemons up to release 0.3 have noted none.
+    pub boot_file: Option<berth_model::Uid>,
 }
 
 /// One effect on one VM.

@@ -182,6 +182,7 @@ pub(crate) fn domain_metadata(number: u8, epoch: u64) -> DomainMetadata {
         name: format!("web{number}").parse().unwrap(),
         stamp: stamp(epoch),
         restart_count: 0,
+        boot_file: None,
     }
 }
 

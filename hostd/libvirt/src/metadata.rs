@@ -63,7 +63,7 @@ impl StoredMetadata {
     }
 
     fn fill_element(&self, element: Element, degraded: &'static str, differences: &'static str) -> Element {
-        let DomainMetadata { cluster, vm, project, name, stamp, restart_count } = &self.metadata;
+        let DomainMetadata { cluster, vm, project, name, stamp, restart_count, boot_file } = &self.metadata;
         let found = self.differences.iter().flatten();
         element
             .attr("cluster", cluster)
@@ -73,6 +73,7 @@ impl StoredMetadata {
             .attr("incarnation", stamp.incarnation)
             .attr("epoch", stamp.epoch)
             .attr("restarts", restart_count)
+            .attr_if(boot_file.is_some(), "boot-file", boot_file.map_or_default(|file| file.to_string()))
             .attr_if(self.differences.is_some(), "read-back", "yes")
             .children(self.degraded.iter().map(|sentence| Element::with_text(degraded, sentence)))
             .children(found.map(|sentence| Element::with_text(differences, sentence)))
@@ -96,6 +97,7 @@ impl StoredMetadata {
                 epoch: Epoch(parse_attribute(vm, "epoch")?),
             },
             restart_count: parse_attribute(vm, "restarts")?,
+            boot_file: vm.has_attribute("boot-file").then(|| parse_attribute(vm, "boot-file")).transpose()?,
         };
         let sentences = |name| -> Vec<String> {
             let of_that_name = vm.children().filter(|node| node.has_tag_name((NAMESPACE, name)));

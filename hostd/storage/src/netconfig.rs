@@ -95,6 +95,7 @@ mod tests {
                 name: name("web"),
                 stamp: Stamp::default(),
                 restart_count: 0,
+                boot_file: None,
             },
             cpus: 1,
             memory: spec.memory,

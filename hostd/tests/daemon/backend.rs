@@ -71,6 +71,7 @@ fn domain(image: Sha256Digest) -> Box<DomainSpec> {
             name: "web".parse().unwrap(),
             stamp: Stamp { incarnation: Incarnation(0), epoch: Epoch(5) },
             restart_count: 0,
+            boot_file: None,
         },
         cpus: 1,
         memory: Bytes::mib(64),

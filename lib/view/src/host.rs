@@ -376,7 +376,7 @@ impl From<v1::Host> for HostView {
                 images: images.into_iter().map(|(sha256, found)| to_image_view(sha256, found)).collect(),
                 orphans: orphans
                     .into_iter()
-                    .map(|v1::Orphan { vm, called, running }| OrphanView { vm, called, running })
+                    .map(|v1::Orphan { vm, called, running, .. }| OrphanView { vm, called, running })
                     .collect(),
                 evictions: evictions
                     .into_iter()

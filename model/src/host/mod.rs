@@ -23,7 +23,7 @@ use crate::failover::HostFailover;
 use crate::image::{ImageOnHost, Sha256Digest};
 use crate::placement::{Taint, TopologyKey};
 use crate::vm::Resources;
-use crate::{BootId, Condition, ConditionStatus, HostUid, Meta, Name, Stamp, Timestamp, VmUid, VolumeUid};
+use crate::{BootId, Condition, ConditionStatus, HostUid, Meta, Name, Stamp, Timestamp, Uid, VmUid, VolumeUid};
 
 /// Whether the heartbeats of a host arrive. The leader counts them; only changes are replicated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -170,6 +170,19 @@ pub struct Orphan {
     /// Project and name, from the metadata of the domain.
     pub name: String,
     pub running: bool,
+    /// What is attached to its guest, in ascending order. Its placement lacks volumes that the guest has not released.
+    #[serde(default)]
+    pub volumes: Vec<VolumeUid>,
+    /// The file of its boot disk, if that is not named after the VM. It may be that of a volume which the VM has taken over.
+    #[serde(default)]
+    pub boot_file: Option<Uid>,
+}
+
+impl Orphan {
+    /// One whose disks are not known.
+    pub const fn new(vm: VmUid, name: String, running: bool) -> Self {
+        Self { vm, name, running, volumes: Vec::new(), boot_file: None }
+    }
 }
 
 /// A host in the replicated state.

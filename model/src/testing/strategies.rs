@@ -389,11 +389,8 @@ pub fn reports() -> BoxedStrategy<Report> {
     let gone = (0..3_u64, 0..40_u64).prop_map(|(incarnation, epoch)| {
         VmReport::Gone(Stamp { incarnation: Incarnation(incarnation), epoch: Epoch(epoch) })
     });
-    let orphan = (vm_uids(), texts(), any::<bool>()).prop_map(|(vm, object_name, running)| Orphan {
-        vm,
-        name: object_name,
-        running,
-    });
+    let orphan = (vm_uids(), texts(), any::<bool>())
+        .prop_map(|(vm, object_name, running)| Orphan::new(vm, object_name, running));
     (
         0..5_u64,
         any::<bool>(),

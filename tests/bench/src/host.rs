@@ -248,6 +248,7 @@ fn running(entry: &DesiredEntry) -> Option<ObservedDomain> {
         name: placed.name.clone(),
         stamp: *stamp,
         restart_count: 0,
+        boot_file: None,
     };
     let (state, accelerator) = (DomainState::Running, Accelerator::Kvm);
     let affinity = SharedCpus::new(&inventory(), [], &ThreadSet::default()).affinity_for(&placed.resources);

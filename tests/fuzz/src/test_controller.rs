@@ -30,7 +30,7 @@ pub(crate) static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| {
     let epoch = world.assign(vm, host, [2, 3], 0);
     world.add_vm(2, vm_spec(1, Bytes::mib(128)));
     let vms = vec![(vm, VmReport::Seen(observed(epoch, DomainState::Running)))];
-    let orphans = Some(vec![Orphan { vm: vm_uid(9), name: "default/lost".into(), running: true }]);
+    let orphans = Some(vec![Orphan::new(vm_uid(9), "default/lost".into(), true)]);
     world.apply_ok(report_host_command(1, Report { number: 2, vms, orphans, ..Report::default() }));
     world.apply_ok(create_project_command("shop", [(QuotaResource::Vms, 2)]));
     world.cluster

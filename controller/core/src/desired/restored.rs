@@ -58,7 +58,8 @@ pub(super) fn hosts_with_contested_volumes(view: &Cluster, change: &Change) -> V
                 return Vec::new();
             }
             let disks = view.orphan_placements_on(before.uid()).flat_map(|placement| &placement.disks);
-            let mut hosts: Vec<_> = disks.map(|disk| disk.volume).flat_map(hosts_of_holder).collect();
+            let attached = before.orphans.iter().chain(orphans).flat_map(|orphan| &orphan.volumes).copied();
+            let mut hosts: Vec<_> = disks.map(|disk| disk.volume).chain(attached).flat_map(hosts_of_holder).collect();
             // The state has forgotten its volumes, so each session checks its VMs that wait for an orphan.
             let may_release_vms = |orphan: &Orphan| {
                 let is_placed = view.vms.get(&orphan.vm).and_then(|vm| assigned_host(vm)) == Some(before.uid());
@@ -134,7 +135,7 @@ mod tests {
         world.cluster = start_next_incarnation(&world.cluster, world.now, 0, Incarnation(0));
         world.changes.clear();
         let (mut sent, mut is_held) = (SentSet::default(), false);
-        let orphan = Orphan { vm, name: "default/vm-1".into(), running: true };
+        let orphan = Orphan::new(vm, "default/vm-1".into(), true);
         let reports = [(1, None, true), (2, None, true), (3, None, false), (2, Some(orphan), true), (2, None, false)];
         for (host, orphan, must_be_held) in reports {
             let report = Report { orphans: Some(orphan.into_iter().collect()), ..full_report(migrating_inventory()) };

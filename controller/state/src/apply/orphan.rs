@@ -82,12 +82,28 @@ pub(super) fn adopt(
     uid: VmUid,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
-    if !cluster.has_migrated_since_backup(uid, host) {
-        return adopt_unplaced(cluster, changes, at, host, uid, expect);
-    }
+    with_own_boot_disk(cluster, changes, (host, uid), expect, |cluster, changes| {
+        if cluster.has_migrated_since_backup(uid, host) {
+            storage::leave_host(cluster, changes, uid, None, false);
+        }
+        adopt_unplaced(cluster, changes, at, host, uid, expect)
+    })
+}
+
+/// Gives an orphan the volume that it has made its boot disk since the backup, and runs `decide`. A rejection changes nothing.
+fn with_own_boot_disk(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    (host, uid): (HostUid, VmUid),
+    expect: Precondition,
+    decide: impl FnOnce(&mut Cluster, &mut Vec<Change>) -> Result<Outcome, Rejection>,
+) -> Result<Outcome, Rejection> {
+    let (_, orphan) = find_orphan(cluster, host, uid, expect)?;
     let (before, first_change) = (cluster.clone(), changes.len());
-    storage::leave_host(cluster, changes, uid, None, false);
-    adopt_unplaced(cluster, changes, at, host, uid, expect).inspect_err(|_| {
+    if let Some(taken) = before.volume_taken_by_orphan(host, &orphan) {
+        volume::give_to_orphan(cluster, changes, taken, (host, uid))?;
+    }
+    decide(cluster, changes).inspect_err(|_| {
         *cluster = before;
         changes.truncate(first_change);
     })
@@ -212,6 +228,19 @@ pub(super) fn remove(
     uid: VmUid,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
+    with_own_boot_disk(cluster, changes, (host, uid), expect, |cluster, changes| {
+        remove_with_known_disks(cluster, changes, at, host, uid, expect)
+    })
+}
+
+fn remove_with_known_disks(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    at: Timestamp,
+    host: HostUid,
+    uid: VmUid,
+    expect: Precondition,
+) -> Result<Outcome, Rejection> {
     let (target, orphan) = find_orphan(cluster, host, uid, expect)?;
     // The state would forget that the orphan has the volume, and its holder would open it while that guest shuts down.
     if cluster.remembers_evictions()
@@ -274,7 +303,13 @@ fn evict_duplicate(cluster: &mut Cluster, changes: &mut Vec<Change>, target: &Ho
     }
     let others = cluster.occupied_except(target.uid(), Some(uid));
     let placement = cluster.orphan_placements.get(&(target.uid(), uid)).cloned();
-    let volumes = placement.iter().flat_map(|placement| &placement.disks).map(|disk| disk.volume).collect();
+    let placed = placement.iter().flat_map(|placement| &placement.disks);
+    let mut volumes: Vec<_> = placed.map(|disk| disk.volume).collect();
+    for attached in target.orphans.iter().filter(|orphan| orphan.vm == uid).flat_map(|orphan| &orphan.volumes) {
+        if !volumes.contains(attached) {
+            volumes.push(*attached);
+        }
+    }
     let existing_eviction = placement.map(|placement| placement.resources.clone());
     let resources = existing_eviction
         .filter(|existing_eviction| others.shortage(&target.inventory, existing_eviction).is_none())

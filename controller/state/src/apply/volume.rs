@@ -364,6 +364,30 @@ pub(super) fn check_readopt(
     Ok(())
 }
 
+/// Gives a free volume the UID of the orphan whose boot disk it has become. It outlives that VM, because nobody knows any more
+/// whether it was to be kept.
+pub(super) fn give_to_orphan(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    volume: &Volume,
+    (host, orphan): (HostUid, VmUid),
+) -> Result<(), Rejection> {
+    if let Some(holder) = volume.holder {
+        return Err(volume_in_use_error(cluster, volume, holder));
+    }
+    claims::check(cluster.claim_on_volume(volume.uid()), Operation::Job)?;
+    let mut volume = volume.clone();
+    cluster.remove_volume(changes, volume.uid());
+    if let Some(placement) = cluster.orphan_placements.get(&(host, orphan)) {
+        volume.spec.size = volume.spec.size.max(placement.disk_size);
+    }
+    // A file is named after the UID of its volume by default.
+    volume.storage.file = volume.storage.file.or(Some(volume.meta.uid));
+    (volume.meta.uid, volume.storage.is_retained, volume.storage.role) = (orphan.0, true, VolumeRole::Plain);
+    cluster.put_volume(changes, volume);
+    Ok(())
+}
+
 /// Fits a VM that is made from an orphan to its boot disk, if that has outlived the VM as a free volume. Changes no volume.
 pub(super) fn fit_to_kept_boot_disk(cluster: &Cluster, vm: &mut Vm) -> Result<(), Rejection> {
     let Some(kept) = cluster.volumes.get(&VolumeUid(vm.meta.uid)).filter(|_| cluster.remembers_evictions()) else {

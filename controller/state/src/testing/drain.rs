@@ -43,6 +43,6 @@ impl World {
 
 /// A host reports this VM as its only orphan.
 pub fn report_orphan_command(host: u32, vm: VmUid, running: bool) -> Body {
-    let orphans = Some(vec![Orphan { vm, name: "default/lost".into(), running }]);
+    let orphans = Some(vec![Orphan::new(vm, "default/lost".into(), running)]);
     super::report_host_command(host, Report { orphans, ..Report::default() })
 }

@@ -277,14 +277,12 @@ fn is_transient(report: &VmReport) -> bool {
 
 /// A VM that left the desired set and may run here, although no scan shows its domain.
 fn build_orphan(desired_vm: &DesiredVm) -> Orphan {
-    Orphan {
-        vm: desired_vm.placed.vm,
-        name: format!("{}/{}", desired_vm.placed.project, desired_vm.placed.name),
-        running: true,
-    }
+    Orphan::new(desired_vm.placed.vm, format!("{}/{}", desired_vm.placed.project, desired_vm.placed.name), true)
 }
 
 fn to_orphan(domain: &ObservedDomain) -> Orphan {
     let name = format!("{}/{}", domain.metadata.project, domain.metadata.name);
-    Orphan { vm: domain.metadata.vm, name, running: domain.state.is_active() }
+    let running = domain.state.is_active();
+    let volumes = domain.devices.iter().filter(|_| running).filter_map(|device| device.key().volume()).collect();
+    Orphan { vm: domain.metadata.vm, name, running, volumes, boot_file: domain.metadata.boot_file }
 }

@@ -163,3 +163,16 @@ fn gone_is_reported_only_for_the_current_stamp() {
         assert_eq!(report == VmReport::Gone(stamp(5)), reported_gone);
     }
 }
+
+#[test]
+fn report_during_a_step_names_volumes_that_the_vm_should_not_have() {
+    let [attached, attaching] = [1, 2].map(berth_model::testing::volume_uid);
+    let (mut domain, entry) = (running_domain(1, 5), accept_entry(&always_entry(1, 5)));
+    let bus = berth_model::volume::DiskBus::Virtio;
+    domain.devices = vec![ObservedDevice::Disk { volume: attached, bus, read_only: false }];
+    let mut progress = VmProgress { step_in_progress: Some(StepKind::Updating), ..VmProgress::default() };
+    progress.hotplug.attaching.insert(DeviceKey::Disk(attaching));
+    let mut expected = [attached, attaching].map(DeviceKey::Disk).to_vec();
+    expected.sort_unstable();
+    assert_eq!(reported_devices(&entry, Some(&domain), true, &progress, None), (0, expected));
+}

@@ -85,6 +85,7 @@ pub(crate) fn domain_metadata() -> DomainMetadata {
         name: "web-1".parse().unwrap(),
         stamp: Stamp { incarnation: Incarnation(1), epoch: Epoch(42) },
         restart_count: 3,
+        boot_file: None,
     }
 }
 

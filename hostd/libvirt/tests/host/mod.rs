@@ -246,6 +246,7 @@ fn spec(vm: VmUid) -> DomainSpec {
             name: "guest".parse().unwrap(),
             stamp: Stamp { incarnation: Incarnation(0), epoch: Epoch(7) },
             restart_count: 0,
+            boot_file: None,
         },
         cpus: 2,
         memory,

@@ -22,6 +22,7 @@ fn domain_spec(number: u128, vcpus: impl IntoIterator<Item = u32>, memory: Bytes
             name: name("web"),
             stamp: Stamp::default(),
             restart_count: 0,
+            boot_file: None,
         },
         cpus: spec.cpus,
         memory,

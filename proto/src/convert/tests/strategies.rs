@@ -365,7 +365,10 @@ pub(super) fn image_on_host() -> BoxedStrategy<ImageOnHost> {
 }
 
 pub(super) fn orphan() -> BoxedStrategy<Orphan> {
-    (uid(), text(), any::<bool>()).prop_map(|(vm, name, running)| Orphan { vm: VmUid(vm), name, running }).boxed()
+    let volumes = proptest::collection::vec(uid().prop_map(berth_model::VolumeUid), 0..3);
+    (uid(), text(), any::<bool>(), volumes, proptest::option::of(uid()))
+        .prop_map(|(vm, name, running, volumes, boot_file)| Orphan { vm: VmUid(vm), name, running, volumes, boot_file })
+        .boxed()
 }
 
 pub(super) fn placed_vm() -> BoxedStrategy<PlacedVm> {

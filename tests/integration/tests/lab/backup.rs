@@ -9,7 +9,8 @@ use berth_integration::{Api, Cli, Domain, World, error_code, print_duration, pro
 use berth_proto::v1;
 
 use crate::storage::{
-    assert_refused, berth, create_shared_pool, create_vm, file_names, wait_for_output, wait_until_no_job_runs,
+    assert_refused, berth, berth_json, create_shared_pool, create_vm, file_names, wait_for_output,
+    wait_until_no_job_runs,
 };
 use crate::{DOMAIN_CHANGE_TIMEOUT, status, uid};
 
@@ -290,6 +291,38 @@ async fn restored_vm_waits_until_another_has_released_its_shared_volume() {
     wait_for_output(world, "vm show earlier", "it waits for volume data, which is still in use by VM later").await;
     berth(world, "vm stop later --force").await;
     disaster.wait_until_running("earlier").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn orphan_keeps_the_volumes_that_only_its_domain_names() {
+    let disaster = DisasterCluster::up(2).await;
+    let world = &disaster.world;
+    let pool = create_shared_pool(world, "shared", "shared-directory").await;
+    berth(world, "volume create root --image tiny --class shared").await;
+    berth(world, "volume create data --size 16MiB --class shared").await;
+    berth(world, &format!("{} --volume data", create_vm("earlier", "h1"))).await;
+    let file = disaster.back_up().await;
+    let create = create_vm("later", "h2").replace("--image tiny", "--boot-volume root --volume data");
+    for line in ["vm stop earlier --force", "vm disk detach earlier data", &create] {
+        berth(world, line).await;
+    }
+    let later = disaster.wait_until_running("later").await;
+    berth(world, "vm pause later").await;
+    berth(world, "vm disk detach later data --no-wait").await;
+    wait_for_output(world, "vm show later", "cannot be detached while the VM is paused").await;
+    let disks = file_names(&pool, ".qcow2");
+
+    disaster.stop_all();
+    disaster.restore(&file);
+    disaster.start_first_only(&world.hosts()).await;
+    wait_for_output(world, "vm show earlier", "volume data, which is in use by the orphan default/later").await;
+    assert_refused(world, "volume delete root", "BE-2031", "the orphan default/later").await;
+    berth(world, &format!("vm adopt {}", later.uid)).await;
+    berth(world, "vm stop later --force").await;
+    disaster.wait_until_running("earlier").await;
+    berth(world, "vm start later").await;
+    assert_eq!(berth_json(world, "volume show vm/later").await["metadata"]["name"], "root");
+    assert_eq!(file_names(&pool, ".qcow2"), disks);
 }
 
 #[tokio::test(flavor = "multi_thread")]

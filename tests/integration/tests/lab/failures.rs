@@ -258,7 +258,10 @@ async fn vm_unknown_to_older_state_becomes_orphan() {
     })
     .await;
     print_duration("an orphan is listed after the controllers were restarted", returned.elapsed());
-    assert_eq!(orphans, [v1::Orphan { vm: b.clone(), called: "default/b".to_owned(), running: true }]);
+    assert_eq!(
+        orphans,
+        [v1::Orphan { vm: b.clone(), called: "default/b".to_owned(), running: true, ..v1::Orphan::default() }]
+    );
     let shown = cli.run_ok(&["host", "show", "h1"]).await;
     assert!(shown.to_lowercase().contains("orphan") && shown.contains("default/b"), "{shown}");
     // The orphan keeps running while other VMs change.

@@ -323,7 +323,9 @@ impl World {
                 if assigned_host == Some(host.uid()) {
                     continue;
                 }
-                if let Some((volume, holder)) = state.volume_contested_by_orphan(host, orphan.vm) {
+                let taken = state.volume_taken_by_orphan(host.uid(), orphan);
+                let held = taken.and_then(|volume| Some((volume, volume.holder?)));
+                if let Some((volume, holder)) = state.volume_contested_by_orphan(host, orphan.vm).or(held) {
                     let target = Target { name: state.vms[&holder].meta.name.to_string(), ..Target::default() };
                     self.submit(Operation::DetachDisk(target, volume.meta.name.to_string()));
                 }

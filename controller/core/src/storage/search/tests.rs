@@ -139,7 +139,7 @@ fn migrated_orphan_is_adopted_if_old_host_forgot_vm() {
     world.finish_jobs(true);
     let entries = SentSet::default().update(&world.cluster, host_uid(1), &ChangedVms::All, &ReversingSeal).entries;
     let [DesiredEntry::Present(present)] = &entries[..] else { panic!("{entries:?}") };
-    let orphans = Some(vec![Orphan { vm, name: "default/vm-1".into(), running: true }]);
+    let orphans = Some(vec![Orphan::new(vm, "default/vm-1".into(), true)]);
     world.apply_ok(report_host_command(2, Report { orphans, ..full_report(migrating_inventory()) }));
     world.apply_ok(Body::NoteHoldings { host: host_uid(2), orphan_placements: vec![present.desired.placed.clone()] });
     for state in [DomainState::Running, DomainState::Stopped(StopReason::Crashed)] {

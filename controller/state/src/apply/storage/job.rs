@@ -113,7 +113,7 @@ fn may_be_used_by_orphan(cluster: &Cluster, vm: &Vm, boot_disk: &Volume) -> bool
     if !cluster.remembers_evictions() || !cluster.is_shared_pool(boot_disk.storage.pool_name()) {
         return false;
     }
-    if cluster.known_user(boot_disk.uid(), vm.uid(), None).is_some() {
+    if cluster.known_user(boot_disk, vm.uid(), None).is_some() {
         return true;
     }
     let assigned = vm.assignment.as_ref().map(|assignment| assignment.host);

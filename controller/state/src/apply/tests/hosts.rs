@@ -130,7 +130,7 @@ fn full_report_replaces_and_delta_adds() {
     let images: Vec<_> = world.cluster.hosts[&host_uid(1)].images.keys().copied().collect();
     assert_eq!(images, [digest(1)]);
 
-    let orphan = Orphan { vm: vm_uid(7), name: "default/old".into(), running: true };
+    let orphan = Orphan::new(vm_uid(7), "default/old".into(), true);
     world.apply_ok(report_host_command(1, Report { orphans: Some(vec![orphan.clone()]), ..delta_report() }));
     world.apply_ok(report_host_command(1, delta_report()));
     assert_eq!(world.cluster.hosts[&host_uid(1)].orphans, [orphan]);

@@ -56,7 +56,7 @@ fn nic_in_unknown_network() -> DesiredNic {
 }
 
 pub(super) fn orphan() -> Orphan {
-    Orphan { vm: orphan_vm_uid(), name: "default/lost".into(), running: true }
+    Orphan::new(orphan_vm_uid(), "default/lost".into(), true)
 }
 
 /// A host with one orphan on the threads 2 and 3, and its stored placement.

@@ -418,7 +418,7 @@ fn vm_with_orphan_is_not_placed() {
     let (mut world, _, host, _) = world_with_placed_vm();
     let vm = world.add_vm(2, small_vm_spec());
     let command = world.assign_command(vm, host, world.resources_on_host(vm, host, [2, 3], 0));
-    let orphan = berth_model::host::Orphan { vm, name: "default/vm-2".into(), running: true };
+    let orphan = berth_model::host::Orphan::new(vm, "default/vm-2".into(), true);
     world.apply_ok(report_host_command(1, Report { orphans: Some(vec![orphan]), ..Report::default() }));
     let reason = "it already has a domain of this VM, as an orphan".into();
     assert_eq!(world.apply_rejected(command.clone()), Rejection::PlacementBlockedByHost { name: "h1".into(), reason });

@@ -226,7 +226,7 @@ fn orphan_does_not_take_volume_of_another_host() {
     let (host, lost) = (berth_model::testing::host_uid(2), vm_uid(7));
     let (inventory, spec) = (MachineShape::with_cores(4).inventory(), vm_spec(2, Bytes::mib(64)));
     let placement = super::orphans::orphan_placement(berth_model::testing::resources(&inventory, &spec, [2, 3], 0));
-    let orphan = Orphan { vm: lost, name: "default/lost".into(), running: true };
+    let orphan = Orphan::new(lost, "default/lost".into(), true);
     world.apply_ok(report_host_command(2, Report { number: 2, orphans: Some(vec![orphan]), ..Report::default() }));
     world.apply_ok(Body::NoteHoldings { host, orphan_placements: vec![PlacedVm { disks: vec![disk], ..placement }] });
     let expect = Precondition::default();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use berth_model as model;
 use berth_model::host::{CoreId, NodeId, OvercommitPercent, ThreadId, ThreadSet};
 use berth_model::image::Sha256Digest;
-use berth_model::{BootId, Bytes, HostUid, Name, Timestamp, VmUid, VolumeUid};
+use berth_model::{BootId, Bytes, HostUid, Name, Timestamp, Uid, VmUid, VolumeUid};
 use berth_stored::layout::vm::{DeviceKind, PageSize, PciAddress, Resources, Stamp};
 use berth_stored::{stored_enum, stored_struct};
 
@@ -78,7 +78,11 @@ stored_struct! {
         vm: VmUid, stamp: Stamp, resources: Resources, volumes: Vec<VolumeUid>, with_disk: bool;
         #[tag(1635, since = 4)] has_ended: bool,
     }
-    Orphan = model::host::Orphan { vm: VmUid, name: String, running: bool }
+    Orphan = model::host::Orphan {
+        vm: VmUid, name: String, running: bool;
+        #[tag(1689, since = 4)] volumes: Vec<VolumeUid>,
+        #[tag(1690, since = 4)] boot_file: Option<Uid>,
+    }
     Host = model::host::Host {
         meta: Meta,
         spec: HostSpec,

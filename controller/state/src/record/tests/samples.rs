@@ -345,7 +345,7 @@ fn report() -> Report {
             (digest(3), None),
         ],
         vms: observations.chain([(vm_uid(99), gone)]).collect(),
-        orphans: Some(vec![Orphan { vm: vm_uid(50), name: "default/old".into(), running: true }]),
+        orphans: Some(vec![Orphan::new(vm_uid(50), "default/old".into(), true)]),
         orphan_placements: Vec::new(),
         migrations: Vec::new(),
         failover: None,

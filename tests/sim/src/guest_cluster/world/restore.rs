@@ -30,7 +30,7 @@ impl Simulation {
                     continue;
                 }
                 let name = format!("{}/{}", vm.meta.project, vm.meta.name);
-                report.orphans.get_or_insert_default().push(Orphan { vm: vm.uid(), name, running: true });
+                report.orphans.get_or_insert_default().push(Orphan::new(vm.uid(), name, true));
                 orphan_placements.extend(placement(&lost, vm));
                 self.port.model().machines.entry(vm.uid()).and_modify(|own| own.is_deleted = true);
             }

@@ -34,7 +34,7 @@ fn report_migrated(world: &mut World, vm: VmUid) {
     first_report(world, 1, vec![(vm, VmReport::Seen(never_started))], Vec::new());
     first_report(world, 3, Vec::new(), Vec::new());
     assert!(is_held(world, vm));
-    first_report(world, 2, Vec::new(), vec![Orphan { vm, name: "default/vm-1".into(), running: true }]);
+    first_report(world, 2, Vec::new(), vec![Orphan::new(vm, "default/vm-1".into(), true)]);
     let resources = resources(&migrating_inventory(), &world.current_vm(vm).spec, [4, 5], 0);
     let placement = PlacedVm { vm, nics: Vec::new(), restart_count: 0, ..orphan_placement(resources) };
     world.apply_ok(Body::NoteHoldings { host: host_uid(2), orphan_placements: vec![placement] });
@@ -74,7 +74,7 @@ fn stopped_orphan_is_adopted_only_when_the_former_host_has_removed_its_vm() {
     world.finish_jobs(true);
     restore(&mut world);
     report_migrated(&mut world, vm);
-    first_report(&mut world, 2, Vec::new(), vec![Orphan { vm, name: "default/vm-1".into(), running: false }]);
+    first_report(&mut world, 2, Vec::new(), vec![Orphan::new(vm, "default/vm-1".into(), false)]);
     let disk = PresentDisk {
         volume: VolumeUid(vm.0),
         expect: ANY,
