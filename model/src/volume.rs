@@ -60,6 +60,9 @@ pub struct Volume {
 }
 
 impl Volume {
+    /// The file that an orphan began with, on its boot disk. A move or restore may have replaced it before the adoption.
+    pub const FIRST_FILE_ANNOTATION: &str = "berth.dev/first-file";
+
     /// Label that protects a volume against deletion.
     pub const DELETE_PROTECTION_LABEL: &str = "berth.dev/delete-protection";
     pub const EXCLUSION_LABEL: &str = "berth.dev/exclude-from-backups";

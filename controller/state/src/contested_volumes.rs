@@ -137,7 +137,14 @@ impl Cluster {
         }
         // The orphan of a VM has the same boot disk as that VM, which has rules of its own.
         let is_other = |orphan: &Orphan| Some(orphan.vm) != but && orphan.vm.0 != volume.meta.uid;
-        self.orphans_with(volume).find(|(_, orphan)| is_other(orphan)).map(|(host, _)| host)
+        // One that is stopped writes nothing, and may be a leftover that must not hold up the VM that has the volume now.
+        let counts = |orphan: &Orphan| orphan.running || volume.holder.is_none();
+        self.orphans_with(volume).find(|(_, orphan)| is_other(orphan) && counts(orphan)).map(|(host, _)| host)
+    }
+
+    /// Whether an orphan of another VM has made this volume its boot disk.
+    pub(crate) fn is_boot_disk_of_orphan(&self, volume: &Volume, but: VmUid) -> bool {
+        self.orphans_with(volume).any(|(_, orphan)| orphan.vm != but && boots_from(orphan, volume))
     }
 
     /// A shared disk of this VM that its host must not open, because a guest of another host may have it. A host sees its own
@@ -196,12 +203,13 @@ impl Cluster {
         shared.find_map(|volume| Some((volume.as_ref(), volume.holder.filter(|holder| *holder != vm)?)))
     }
 
-    /// The volume that an orphan has taken over as its boot disk since the backup. Visits all volumes.
+    /// The volume that an orphan has taken over as its boot disk since the backup. Visits all volumes of its project.
     pub fn volume_taken_by_orphan(&self, host: HostUid, orphan: &Orphan) -> Option<&Volume> {
         let is_unknown = !self.vms.contains_key(&orphan.vm) && !self.volumes.contains_key(&VolumeUid(orphan.vm.0));
         orphan.boot_file.filter(|_| is_unknown)?;
         let project: Name = orphan.name.split_once('/')?.0.parse().ok()?;
-        let mut volumes = self.volumes.values().map(AsRef::as_ref).filter(|volume| volume.meta.project == project);
-        volumes.find(|volume| boots_from(orphan, volume) && volume.host.is_none_or(|own| own == host))
+        let mut volumes = self.volumes_by_name(Some(&project), None);
+        let taken = volumes.find(|volume| boots_from(orphan, volume) && volume.host.is_none_or(|own| own == host))?;
+        self.volumes.get(&taken.uid()).map(AsRef::as_ref)
     }
 }

@@ -345,7 +345,10 @@ impl VmContext<'_> {
     }
 
     fn plan_removal(&self, vm: VmUid, absent: berth_model::session::Absent, plan: &mut HostPlan) {
-        let remove = Step::Remove { vm, with_disk: absent.with_disk };
+        // A restored cluster may not know that the file has become the boot disk of another VM.
+        let has_taken_disk = |domain: &ObservedDomain| domain.metadata.boot_file == Some(vm.0);
+        let is_disk_taken = || self.observed.scan.is_some_and(|scan| scan.domains.values().any(has_taken_disk));
+        let remove = Step::Remove { vm, with_disk: absent.with_disk && !is_disk_taken() };
         if self.observed_domain.is_none() && self.journal.gone_stamp == Some(absent.stamp) {
             // It was found gone before, perhaps by an earlier run of the daemon.
         } else if self.is_active() {

@@ -1,6 +1,7 @@
 //! Which entries change when a VM is held back or released, because it or one of its volumes may have moved since a backup.
 
 use berth_model::host::{Eviction, Host, Orphan};
+use berth_model::volume::Volume;
 use berth_model::{HostUid, VolumeUid};
 use berth_state::contested_volumes::stray_volumes;
 use berth_state::{Change, Cluster, ObjectVersions};
@@ -59,7 +60,11 @@ pub(super) fn hosts_with_contested_volumes(view: &Cluster, change: &Change) -> V
             }
             let disks = view.orphan_placements_on(before.uid()).flat_map(|placement| &placement.disks);
             let attached = before.orphans.iter().chain(orphans).flat_map(|orphan| &orphan.volumes).copied();
-            let mut hosts: Vec<_> = disks.map(|disk| disk.volume).chain(attached).flat_map(hosts_of_holder).collect();
+            // While hosts are awaited, every VM that could open such a disk is held back anyway.
+            let new = orphans.iter().filter(|orphan| !view.awaits_reports() && !before.orphans.contains(orphan));
+            let taken = new.filter_map(|orphan| view.volume_taken_by_orphan(before.uid(), orphan));
+            let volumes = disks.map(|disk| disk.volume).chain(attached).chain(taken.map(Volume::uid));
+            let mut hosts: Vec<_> = volumes.flat_map(hosts_of_holder).collect();
             // The state has forgotten its volumes, so each session checks its VMs that wait for an orphan.
             let may_release_vms = |orphan: &Orphan| {
                 let is_placed = view.vms.get(&orphan.vm).and_then(|vm| assigned_host(vm)) == Some(before.uid());
@@ -180,6 +185,11 @@ mod tests {
         check(&mut world, true);
         world.apply_ok(report_host_command(2, Report { orphans: Some(Vec::new()), ..Report::default() }));
         check(&mut world, false);
+        let booted = Orphan { boot_file: Some(volume.0), ..Orphan::new(vm_uid(9), "default/new".into(), true) };
+        for (orphans, must_be_held) in [(vec![booted], true), (Vec::new(), false)] {
+            world.apply_ok(report_host_command(2, Report { orphans: Some(orphans), ..Report::default() }));
+            check(&mut world, must_be_held);
+        }
     }
 
     #[test]

@@ -47,6 +47,9 @@ pub(crate) fn disk_adoptions(view: &Cluster, listings: &BTreeMap<HostUid, DiskLi
     for (uid, candidates) in &findings.by_volume {
         let Some(volume) = view.volume(*uid) else { continue };
         let Some(candidate) = findings.newest(&volume, candidates) else { continue };
+        if volume.holder.is_none() && findings.boot_files.contains(&candidate.disk.id) {
+            continue;
+        }
         let holder = volume.holder.map_or(uid.0, |vm| vm.0);
         if findings.may_be_in_use(&volume, candidate) {
             waiting.insert(holder);
@@ -113,6 +116,8 @@ struct Findings<'a> {
     by_volume: BTreeMap<VolumeUid, Vec<Candidate<'a>>>,
     /// Of every listed disk that has one.
     revisions: BTreeMap<Uid, Revision>,
+    /// The candidates of boot disks. A free volume with the same one has become that boot disk since the backup.
+    boot_files: BTreeSet<Uid>,
 }
 
 impl<'a> Findings<'a> {
@@ -134,7 +139,7 @@ impl<'a> Findings<'a> {
         let of_jobs = view.storage.jobs.values().flat_map(|job| job.files()).map(|file| file.id);
         let known: BTreeSet<Uid> = view.all_files().map(|file| file.id).chain(of_jobs).collect();
         let incarnation = view.info.map_or_default(|info| info.incarnation);
-        let mut by_volume: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut by_volume: BTreeMap<VolumeUid, Vec<Candidate<'_>>> = BTreeMap::new();
         for (host, disk) in all() {
             let is_unknown = disk.provenance.is_none() || !known.contains(&disk.id);
             let is_from_before_restore = disk.owner.is_none_or(|owner| owner.incarnation < incarnation);
@@ -146,7 +151,9 @@ impl<'a> Findings<'a> {
                 by_volume.entry(disk.volume).or_default().push(Candidate { host, disk });
             }
         }
-        Self { view, listings, by_volume, revisions }
+        let of_vms = by_volume.iter().filter(|(volume, _)| view.vms.contains_key(&VmUid(volume.0)));
+        let boot_files = of_vms.flat_map(|(_, candidates)| candidates).map(|candidate| candidate.disk.id).collect();
+        Self { view, listings, by_volume, revisions, boot_files }
     }
 
     /// The disk that replaces the one in the state. Markers have no order, so two different ones decide nothing.
@@ -166,7 +173,8 @@ impl<'a> Findings<'a> {
         }
         let Some(own) = own.filter(|own| !own.is_created_on_use) else {
             // A disk that replaces one on a dead host is not the first of its volume.
-            return volume.storage.file.is_none()
+            let first_file = volume.meta.annotations.get(Volume::FIRST_FILE_ANNOTATION);
+            return volume.storage.file.is_none_or(|file| first_file == Some(&file.to_string()))
                 || disk.owner.is_none_or(|owner| owner.revision > volume.meta.revision);
         };
         if let Some(own_revision) = self.revisions.get(&own.id) {

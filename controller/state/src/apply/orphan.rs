@@ -228,9 +228,21 @@ pub(super) fn remove(
     uid: VmUid,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
+    let (_, orphan) = find_orphan(cluster, host, uid, expect)?;
+    // The disk stays with its holder, unless that would open it while this guest shuts down.
+    let holder = cluster.volume_taken_by_orphan(host, &orphan).and_then(|taken| cluster.vms.get(&taken.holder?));
+    if holder.is_some_and(|holder| !orphan.running || runs_from(cluster, holder, &orphan)) {
+        return remove_with_known_disks(cluster, changes, at, host, uid, expect);
+    }
     with_own_boot_disk(cluster, changes, (host, uid), expect, |cluster, changes| {
         remove_with_known_disks(cluster, changes, at, host, uid, expect)
     })
+}
+
+/// Whether a VM runs already from the boot disk of an orphan.
+fn runs_from(cluster: &Cluster, vm: &Vm, orphan: &Orphan) -> bool {
+    let boot_file = cluster.volume_file(&cluster.boot_disk(vm)).map(|file| file.id);
+    boot_file == orphan.boot_file && vm.observed.as_ref().is_some_and(|observed| observed.state.is_active())
 }
 
 fn remove_with_known_disks(

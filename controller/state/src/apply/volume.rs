@@ -376,13 +376,16 @@ pub(super) fn give_to_orphan(
         return Err(volume_in_use_error(cluster, volume, holder));
     }
     claims::check(cluster.claim_on_volume(volume.uid()), Operation::Job)?;
+    super::storage::check_has_no_former_vm(cluster, volume)?;
     let mut volume = volume.clone();
     cluster.remove_volume(changes, volume.uid());
     if let Some(placement) = cluster.orphan_placements.get(&(host, orphan)) {
         volume.spec.size = volume.spec.size.max(placement.disk_size);
     }
     // A file is named after the UID of its volume by default.
-    volume.storage.file = volume.storage.file.or(Some(volume.meta.uid));
+    let file = volume.storage.file.unwrap_or(volume.meta.uid);
+    volume.storage.file = Some(file);
+    volume.meta.annotations.insert(Volume::FIRST_FILE_ANNOTATION.into(), file.to_string());
     (volume.meta.uid, volume.storage.is_retained, volume.storage.role) = (orphan.0, true, VolumeRole::Plain);
     cluster.put_volume(changes, volume);
     Ok(())

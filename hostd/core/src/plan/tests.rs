@@ -481,3 +481,13 @@ fn disk_fault_is_reported_after_a_failed_resume() {
         .with_progress(VmProgress { next_try, disk_fault, ..VmProgress::default() });
     assert_eq!((host.step_names(), host.note_reason()), (vec![], Some("DiskError")));
 }
+
+#[test]
+fn removed_vm_leaves_the_file_that_another_domain_boots_from() {
+    for (boot_file, with_disk) in [(None, true), (Some(vm(1).0), false)] {
+        let mut other = stopped_domain(2, 5);
+        other.metadata.boot_file = boot_file;
+        let plan = Host::new(&[absent_entry(1, 5)], vec![stopped_domain(1, 5), other]).plan();
+        assert_eq!(plan.steps, [Step::Remove { vm: vm(1), with_disk }]);
+    }
+}

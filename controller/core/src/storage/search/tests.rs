@@ -9,7 +9,7 @@ use berth_model::testing::{full_report, host_uid, name, vm_spec, vm_uid, volume_
 use berth_model::vm::{DomainState, StopReason};
 use berth_model::volume::DiskBus;
 use berth_model::{Bytes, Incarnation, Revision, VolumeUid};
-use berth_state::storage::VolumeContent;
+use berth_state::storage::{StorageCommand, VolumeContent};
 use berth_state::testing::migration::migrating_inventory;
 use berth_state::testing::storage::{create_volume_in, move_volume};
 use berth_state::testing::{World, report_host_command};
@@ -151,4 +151,27 @@ fn migrated_orphan_is_adopted_if_old_host_forgot_vm() {
         world.apply_ok(command);
     }
     assert_eq!(world.current_assignment(vm).host, host_uid(2));
+}
+
+#[test]
+fn volume_that_became_a_boot_disk_leaves_its_newer_disk_to_the_vm() {
+    let (mut world, boot_disk) = (restored_world(), VolumeUid(vm_uid(1).0));
+    world.apply_ok(create_volume_in(2, "nfs", VolumeContent::Spec));
+    let disks = [found(volume_uid(2), "moved", "nfs", Some(2)), found(boot_disk, "moved", "nfs", None)];
+    let listings = [(host_uid(1), listing(&disks))].into();
+    let [StorageCommand::AdoptDisks { disks }] = &disk_adoptions(&world.cluster, &listings)[..] else {
+        panic!("exactly one volume must get the disk")
+    };
+    assert_eq!(disks[0].volume, boot_disk);
+}
+
+#[test]
+fn disk_that_an_orphan_has_moved_replaces_the_volume_that_it_took_over() {
+    let (mut world, host, vm) = (restored_world(), host_uid(2), vm_uid(9));
+    world.apply_ok(create_volume_in(2, "nfs", VolumeContent::Spec));
+    let orphan = Orphan { boot_file: Some(volume_uid(2).0), ..Orphan::new(vm, "default/new".into(), false) };
+    world.apply_ok(report_host_command(2, Report { orphans: Some(vec![orphan]), ..Report::default() }));
+    world.apply_ok(Body::RemoveOrphan { host, vm, expect: Precondition::default() });
+    let listings = [(host, listing(&[found(VolumeUid(vm.0), "moved", "nfs", Some(1))]))].into();
+    assert_eq!(disk_adoptions(&world.cluster, &listings).len(), 1);
 }

@@ -106,11 +106,7 @@ fn take_over(
     if volume.holder.is_some() || cluster.stale_writer_of(&volume, None).is_some() {
         return Err(refused(format!("volume {name} cannot become a boot disk: a VM may be using it")));
     }
-    // Hosts remove the file with the UID of a VM when that VM leaves them, unless it has this volume's UID.
-    let first_owner = volume.storage.file.filter(|file| Cluster::former_boot_disk_uid(*file) == uid).map(VmUid);
-    if first_owner.is_some_and(|vm| cluster.vms.contains_key(&vm) || cluster.unfenced_hosts.contains_key(&vm)) {
-        return Err(refused(format!("volume {name} cannot become a boot disk while its former VM exists; copy it")));
-    }
+    check_has_no_former_vm(cluster, &volume)?;
     check_matches(&boot_disk.spec, &volume.spec)?;
     copy::check_growth(cluster, &volume, boot_disk.spec.size)?;
     cluster.remove_volume(changes, uid);
@@ -124,6 +120,16 @@ fn take_over(
     let new_uid = volume.uid();
     cluster.put_volume(changes, Volume { spec: boot_disk.spec, holder: boot_disk.holder, ..volume });
     super::grow_in_group(cluster, changes, new_uid);
+    Ok(())
+}
+
+/// Hosts remove the file with the UID of a VM when that VM leaves them, unless it has the UID of its former boot disk.
+pub(in crate::apply) fn check_has_no_former_vm(cluster: &Cluster, volume: &Volume) -> Result<(), Rejection> {
+    let former_vm = volume.storage.file.filter(|file| Cluster::former_boot_disk_uid(*file) == volume.uid()).map(VmUid);
+    if former_vm.is_some_and(|vm| cluster.vms.contains_key(&vm) || cluster.unfenced_hosts.contains_key(&vm)) {
+        let name = cluster.volume_label(volume);
+        return Err(refused(format!("volume {name} cannot become a boot disk while its former VM exists; copy it")));
+    }
     Ok(())
 }
 

@@ -92,7 +92,8 @@ fn release_boot_disk(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm) 
     cluster.remove_volume(changes, volume.uid());
     // One that was protected as a free volume, before an orphan took it back, has only the label.
     let is_protected = cluster.remembers_evictions() && volume.is_delete_protected();
-    if volume.storage.is_retained || is_protected || may_be_used_by_orphan(cluster, vm, &volume) {
+    let is_taken = cluster.is_boot_disk_of_orphan(&volume, vm.uid());
+    if volume.storage.is_retained || is_protected || is_taken || may_be_used_by_orphan(cluster, vm, &volume) {
         let has_generated_name = volume.meta.name == Volume::boot_disk_of(vm).meta.name;
         if let Ok(name) = format!("{}-boot", vm.meta.name).parse::<Name>()
             && has_generated_name

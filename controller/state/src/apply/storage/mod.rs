@@ -28,6 +28,7 @@ use berth_model::{Uid, VolumeUid};
 pub(super) use backup::{check_is_no_key, note_whether_vm_is_deleted};
 pub(super) use boot_disk::{check_spec_change, follow_size};
 pub(super) use copy::check_growth;
+pub(super) use create::check_has_no_former_vm;
 pub(super) use group::{detach_merges, grow_in_group, leave_groups};
 pub(super) use import::forget as forget_import;
 pub(super) use import_limits::check as check_import_limits;

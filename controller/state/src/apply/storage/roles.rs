@@ -124,10 +124,11 @@ pub(super) fn give_up_move(cluster: &mut Cluster, changes: &mut Vec<Change>, job
     cluster.put_vm(changes, |_| waiting);
 }
 
-/// One that is protected, or that a job reads, stays.
+/// One that is protected, that a job reads, or that has become the boot disk of an orphan, stays.
 pub(in crate::apply) fn delete_former_boot_disks(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm) {
     for former in cluster.former_boot_disks(vm) {
-        if former.is_delete_protected() || cluster.claim_on_volume(former.uid()).is_some() {
+        let is_taken = cluster.is_boot_disk_of_orphan(&former, vm.uid());
+        if former.is_delete_protected() || cluster.claim_on_volume(former.uid()).is_some() || is_taken {
             continue;
         }
         cluster.remove_volume(changes, former.uid());

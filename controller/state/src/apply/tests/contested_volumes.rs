@@ -165,3 +165,34 @@ fn refused_adoption_leaves_the_volume_as_it_was() {
     world.apply_rejected(Body::AdoptOrphan { host, vm: vm_uid(9), expect: ANY });
     assert!(world.cluster.volumes.contains_key(&volume_uid(1)));
 }
+
+/// VM 3 runs on host 2, and an orphan there has the file of its boot disk.
+fn world_with_taken_boot_disk(pool: &str, running: bool) -> (World, VmUid, VmUid) {
+    let mut world = world_at(4);
+    let vm = world.add_protected_vm(3, Protection::Off, pool, 2);
+    let file = world.cluster.volume_file(&world.cluster.volumes[&VolumeUid(vm.0)]).unwrap().id;
+    let orphan = report_orphan(&mut world, running, Vec::new(), Some(file));
+    (world, vm, orphan)
+}
+
+#[test]
+fn deleted_vm_leaves_its_boot_disk_to_a_stopped_orphan() {
+    for pool in ["nfs", "fast"] {
+        let (mut world, vm, _) = world_with_taken_boot_disk(pool, false);
+        world.apply_ok(delete_vm_command(vm));
+        let stamp = Stamp { incarnation: Incarnation(0), epoch: world.current_assignment(vm).epoch };
+        world.apply_ok(report_host_command(2, Report { vms: vec![(vm, VmReport::Gone(stamp))], ..Report::default() }));
+        assert_eq!(world.cluster.volumes[&VolumeUid(vm.0)].holder, None);
+    }
+}
+
+#[test]
+fn leftover_orphan_is_removed_without_the_disk_of_a_running_vm() {
+    for running in [false, true] {
+        let (mut world, vm, orphan) = world_with_taken_boot_disk("nfs", running);
+        let boot_disk = world.cluster.volumes[&VolumeUid(vm.0)].clone();
+        assert_eq!(world.cluster.stale_writer_of(&boot_disk, None).is_some(), running);
+        world.apply_ok(Body::RemoveOrphan { host: host_uid(2), vm: orphan, expect: ANY });
+        assert_eq!(world.cluster.volumes[&VolumeUid(vm.0)], boot_disk);
+    }
+}
