@@ -1,16 +1,17 @@
 //! Boot disks on dead hosts, and copies that follow their first VM.
 
-use berth_model::host::Liveness;
+use berth_model::host::{Liveness, Orphan};
 use berth_model::mobility::MigrationState;
+use berth_model::session::Report;
 use berth_model::storage::{DiskFile, VolumeRole};
-use berth_model::testing::{host_uid, vm_spec, volume_uid};
+use berth_model::testing::{host_uid, vm_spec, vm_uid, volume_uid};
 use berth_model::vm::{RunStrategy, StopReason, VmSpec};
 use berth_model::volume::DiskBus;
 use berth_model::{Bytes, VmUid, VolumeUid};
 
 use crate::storage::{StorageCommand, VolumeContent};
 use crate::testing::storage::create_volume_in;
-use crate::testing::{World, delete_vm_command};
+use crate::testing::{World, delete_vm_command, report_host_command};
 use crate::{Body, Precondition};
 
 const ANY: Precondition = Precondition { revision: None };
@@ -61,6 +62,27 @@ fn former_boot_disk_is_listed_until_its_vm_is_deleted() {
         assert!(world.cluster.volumes.is_empty());
         assert!(world.cluster.running_jobs().any(|job| job.files().eq([&old])));
     }
+}
+
+#[test]
+fn former_boot_disk_stays_for_the_orphan_that_boots_from_it() {
+    let mut world = World::with_migrating_hosts();
+    let vm = world.add_running_vm(1, spec(RunStrategy::Always), 1);
+    let (old, host) = (boot_file(&world, vm), host_uid(1));
+    world.confirm_dead(1);
+    world.apply_ok(assign(&world, vm, 2));
+    revive(&mut world, 1);
+    let orphan = Orphan { boot_file: Some(old.id), ..Orphan::new(vm_uid(9), "default/new".into(), false) };
+    world.apply_ok(report_host_command(1, Report { orphans: Some(vec![orphan]), ..Report::default() }));
+    let refusal = world.apply_rejected(Body::RemoveOrphan { host, vm: vm_uid(9), expect: ANY }).to_string();
+    assert!(refusal.contains("while its former VM exists"), "{refusal}");
+
+    world.apply_ok(delete_vm_command(vm));
+    world.confirm_dead(2);
+    assert!(world.cluster.running_jobs().all(|job| !job.files().eq([&old])));
+    revive(&mut world, 2);
+    world.apply_ok(Body::RemoveOrphan { host, vm: vm_uid(9), expect: ANY });
+    assert_eq!(boot_file(&world, vm_uid(9)).id, old.id);
 }
 
 #[test]
