@@ -286,6 +286,21 @@ mod tests {
     }
 
     #[test]
+    fn disks_of_orphans_are_left_out_before_version_4() {
+        let bare = Orphan::new(vm_uid(1), "default/a".into(), true);
+        let volume = berth_model::testing::volume_uid(1);
+        let with_volume = Orphan { volumes: vec![volume], ..bare.clone() };
+        let with_boot_file = Orphan { boot_file: Some(volume.0), ..bare.clone() };
+        for orphan in [with_volume, with_boot_file] {
+            let mut report = Report { orphans: Some(vec![orphan.clone()]), ..Report::default() };
+            assert!(!leave_out_later_fields(&mut report, 4));
+            assert_eq!(report.orphans, Some(vec![orphan]));
+            assert!(leave_out_later_fields(&mut report, 3));
+            assert_eq!(report.orphans, Some(vec![bare.clone()]));
+        }
+    }
+
+    #[test]
     fn excessive_counts_are_rejected() {
         let orphan = Orphan::new(vm_uid(1), "default/a".into(), true);
         let mut report = Report { orphans: Some(vec![orphan; MAX_OBJECTS + 1]), ..Report::default() };
