@@ -278,11 +278,9 @@ fn reported_devices(
     progress: &VmProgress,
     before: Option<&Observed>,
 ) -> (u64, Vec<DeviceKey>) {
-    // A QEMU that hangs may be in the middle of taking a device.
-    let hangs = observed.is_some_and(|observed| observed.qemu == QemuState::Hangs);
     let active = observed.filter(|observed| observed.state.is_active());
     let devices = active.into_iter().flat_map(|observed| &observed.devices).map(ObservedDevice::key);
-    if !fresh || hangs || progress.step_in_progress.is_some() {
+    if !fresh || devices_may_change(observed, progress) {
         // The count 0 confirms no change. A restored cluster still needs the devices, to keep them from other VMs.
         let (count, mut plugged) =
             before.map_or_else(|| (0, devices.collect()), |before| (before.plug_count, before.plugged.clone()));
@@ -299,6 +297,11 @@ fn reported_devices(
         LedgerEntry::Absent(_) => 0,
     };
     (count, devices.collect())
+}
+
+/// A QEMU that hangs may be in the middle of taking a device, like one for which a step is in progress.
+pub(crate) fn devices_may_change(observed: Option<&ObservedDomain>, progress: &VmProgress) -> bool {
+    progress.step_in_progress.is_some() || observed.is_some_and(|observed| observed.qemu == QemuState::Hangs)
 }
 
 fn lost_pool_text(progress: &VmProgress) -> Option<String> {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use berth_model::host::Orphan;
 use berth_model::session::{DesiredVm, PlacedVm, VmReport};
-use berth_model::vm::{DomainState, Observed};
-use berth_model::{Millis, VmUid};
+use berth_model::vm::{DeviceKey, DomainState, Observed};
+use berth_model::{Millis, VmUid, VolumeUid};
 
 use super::{Agent, Output};
 use crate::backend::ObservedDomain;
@@ -92,11 +92,14 @@ impl Agent {
     /// VMs that entered a transient state a moment ago, and when that state is reported if it lasts.
     fn delayed_reports(&self, now: Now) -> BTreeMap<VmUid, BootTime> {
         // The first full report leaves nothing out.
-        if !self.acked_report.as_ref().is_some_and(HostSnapshot::is_complete) {
+        let Some(acked) = self.acked_report.as_ref().filter(|acked| acked.is_complete()) else {
             return BTreeMap::new();
-        }
+        };
+        // The report that drops an orphan must name the volumes of its VM.
+        let was_orphan_with_volumes =
+            |vm: &VmUid| acked.orphans.iter().flatten().any(|orphan| orphan.vm == *vm && !orphan.volumes.is_empty());
         let due = self.transient_since.iter().map(|(vm, since)| (*vm, since.plus(TRANSIENT_REPORT_DELAY)));
-        due.filter(|(_, due)| now.boot < *due).collect()
+        due.filter(|(vm, due)| now.boot < *due && !was_orphan_with_volumes(vm)).collect()
     }
 
     /// Whether a new report would say the same as `snapshot`.
@@ -166,6 +169,7 @@ impl Agent {
             }
             assert_eq!(vms.len(), entries().count(), "a VM without an entry is still reported");
         }
+        let unreported = self.former_orphans_with_unreported_volumes(&vms);
         if let Some(scan) = scan.filter(|_| self.desired_set_received) {
             let unlisted = self.unlisted_domains.take().unwrap_or_else(|| plan::find_orphans(&self.desired(), scan));
             debug_assert_eq!(
@@ -185,6 +189,7 @@ impl Agent {
             orphans.extend(
                 returning.filter(|desired_vm| !scan.domains.contains_key(&desired_vm.placed.vm)).map(build_orphan),
             );
+            orphans.extend(unreported);
             orphans.sort_by_key(|orphan| orphan.vm);
             // A scan that began before an entry was removed may not show its domain; a later one does.
             let kept: BTreeSet<_> = orphans.iter().map(|orphan| orphan.vm).collect();
@@ -200,17 +205,45 @@ impl Agent {
         } else if let Some(observed) = self.orphans.as_mut().filter(|_| self.desired_set_received) {
             // Without a current scan, the known orphans are kept, and VMs that have left the desired set since then may be
             // running.
-            observed.retain(|orphan| !self.ledger.entries().contains_key(&orphan.vm));
+            observed.retain(|orphan| !self.ledger.entries().contains_key(&orphan.vm) || unreported.contains(orphan));
+            let last_scan = self.scans.last_successful.as_ref();
+            // An entry lacks the volumes that its guest has not released yet, and does not tell the file of its boot disk.
+            let orphaned = self.ledger.orphaned().iter().map(|(vm, desired_vm)| {
+                let domain = last_scan.and_then(|scan| scan.domains.get(vm));
+                domain.map_or_else(|| build_orphan(desired_vm), |domain| Orphan { running: true, ..to_orphan(domain) })
+            });
             // One whose removal was ordered and then forgotten by a restore is not among the orphaned entries.
-            let last_seen = self.scans.last_successful.iter().flat_map(|scan| scan.domains.values());
+            let last_seen = last_scan.iter().flat_map(|scan| scan.domains.values());
             let unremoved = last_seen.filter(|domain| !self.ledger.entries().contains_key(&domain.metadata.vm));
-            for orphan in self.ledger.orphaned().values().map(build_orphan).chain(unremoved.map(to_orphan)) {
+            for orphan in orphaned.chain(unremoved.map(to_orphan)) {
                 if let Err(at) = observed.binary_search_by_key(&orphan.vm, |known| known.vm) {
                     observed.insert(at, orphan);
                 }
             }
         }
         self.vm_reports = Some(vms);
+    }
+
+    /// Orphans that were adopted or removed, and may have volumes that the reports of their VMs do not name yet. They stay
+    /// listed, because nothing else keeps a volume that such a guest has not released from other VMs.
+    fn former_orphans_with_unreported_volumes(&self, vms: &BTreeMap<VmUid, Arc<VmReport>>) -> Vec<Orphan> {
+        let is_reported = |orphan: &Orphan, volume: VolumeUid| match vms.get(&orphan.vm).map(AsRef::as_ref) {
+            Some(VmReport::Seen(observed)) => {
+                observed.plugged.contains(&DeviceKey::Disk(volume)) || self.has_current_devices(orphan.vm)
+            }
+            Some(VmReport::Gone(_)) => true,
+            None => false,
+        };
+        let former = self.orphans.iter().flatten().filter(|orphan| self.ledger.entries().contains_key(&orphan.vm));
+        former.filter(|orphan| !orphan.volumes.iter().all(|volume| is_reported(orphan, *volume))).cloned().collect()
+    }
+
+    /// Whether the latest scan shows all devices that the domain of a VM has.
+    fn has_current_devices(&self, vm: VmUid) -> bool {
+        let Some(scan) = &self.scans.latest else { return false };
+        let nothing = VmProgress::default();
+        let progress = self.progress.get(&vm).unwrap_or(&nothing);
+        scan.number > progress.last_stale_scan && !report::devices_may_change(scan.domains.get(&vm), progress)
     }
 
     /// Whether a VM is left out of reports: its guest has not arrived yet, or no scan has shown whether it runs, as an

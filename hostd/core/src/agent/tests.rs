@@ -1,6 +1,7 @@
 mod invariants;
 mod keeper;
 mod migrations;
+mod orphans;
 mod pair;
 mod world;
 
