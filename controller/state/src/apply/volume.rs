@@ -346,6 +346,10 @@ pub(super) fn check_readopt(
                 if let Some(holder) = volume.holder.filter(|holder| *holder != vm) {
                     return Err(volume_in_use_error(cluster, volume, holder));
                 }
+                // A job that fails removes the volume that it was filling.
+                if volume.holder.is_none() && cluster.remembers_evictions() {
+                    claims::check(cluster.claim_on_volume(disk.volume), Operation::Job)?;
+                }
                 if let Some(other_host) = volume.host.filter(|other_host| *other_host != host) {
                     let other_host = cluster
                         .hosts

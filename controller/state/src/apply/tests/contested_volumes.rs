@@ -5,7 +5,7 @@ use berth_model::host::Orphan;
 use berth_model::session::{PlacedVm, Report, VmReport};
 use berth_model::testing::{self, host_uid, vm_spec, vm_uid, volume_uid};
 use berth_model::vm::RunStrategy;
-use berth_model::volume::DiskBus;
+use berth_model::volume::{Disk, DiskBus};
 use berth_model::{Bytes, Incarnation, Stamp, Uid, VmUid, VolumeUid};
 
 use super::orphans::orphan_placement;
@@ -123,6 +123,24 @@ fn volume_that_an_orphan_has_not_released_is_kept_from_its_holder() {
     assert!(is_held(&world, vm_uid(1)), "the host has not reported the adopted VM yet");
     world.apply_ok(report_host_command(2, Report { orphans: Some(Vec::new()), ..Report::default() }));
     assert!(!is_held(&world, vm_uid(1)));
+}
+
+#[test]
+fn orphan_is_not_adopted_with_a_volume_that_a_job_may_remove() {
+    let mut world = world_at(4);
+    let (host, volume) = (host_uid(2), volume_uid(2));
+    world.apply_ok(create_volume_in(2, "nfs", VolumeContent::Volume(volume_uid(1))));
+    let (name, spec) = (testing::name("data-2"), world.cluster.volumes[&volume].spec.clone());
+    let disks = vec![Disk { volume, name, bus: DiskBus::Virtio, read_only: false, spec, serial: None }];
+    let resources = testing::resources(&world.cluster.hosts[&host].inventory, &vm_spec(2, Bytes::mib(64)), [6, 7], 0);
+    let placement = PlacedVm { disks, ..orphan_placement(resources) };
+    let adopt = Body::AdoptOrphan { host, vm: placement.vm, expect: ANY };
+    world.apply_ok(report_orphan_command(2, placement.vm, true));
+    world.apply_ok(Body::NoteHoldings { host, orphan_placements: vec![placement] });
+    let refusal = world.apply_rejected(adopt.clone()).to_string();
+    assert!(refusal.contains("must end first"), "{refusal}");
+    world.finish_jobs(true);
+    world.apply_ok(adopt);
 }
 
 #[test]
