@@ -198,6 +198,16 @@ impl Cluster {
         })
     }
 
+    /// Why no job may work on a volume, if it has such a writer, as a clause.
+    pub(crate) fn describe_stale_writer(&self, volume: &Volume) -> Option<String> {
+        let host = &self.stale_writer_of(volume, None)?.meta.name;
+        let label = self.volume_label(volume);
+        Some(match self.describe_known_user(volume) {
+            Some(cause) => format!("volume {label} {cause}"),
+            None => format!("a VM of an ended placement on host {host} may still write to volume {label}"),
+        })
+    }
+
     /// A host whose stale writer forbids deleting a volume. One that is off removes the file when it returns.
     pub(crate) fn writer_against_deletion(&self, volume: &Volume) -> Option<&Host> {
         let may_be_on = |host: &&Host| !(self.has_volumes_like_claims() && is_known_to_be_off(host));

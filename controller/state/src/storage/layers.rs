@@ -127,6 +127,9 @@ impl Cluster {
             }
         }
         let volume = self.volumes_in_tree(tree).next()?;
+        if let Some(reason) = self.describe_stale_writer(volume) {
+            return Some(reason);
+        }
         let vm = self.vms.get(&volume.holder?)?;
         if vm.detaching.iter().any(|device| device.key().volume() == Some(volume.uid())) {
             return Some(format!("VM {} has not released the volume yet", vm.meta.name));

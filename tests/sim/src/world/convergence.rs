@@ -257,7 +257,7 @@ impl World {
                 format!("is still in use by VM {},", vm.meta.name),
             ];
             let is_awaited = |message: &String| mentions.iter().any(|mention| message.contains(mention));
-            if holds_up_merge || messages.iter().any(is_awaited) {
+            if holds_up_merge || messages.iter().chain(&obstacles).any(is_awaited) {
                 self.submit(Operation::Resume(Target { name: vm.meta.name.to_string(), ..Target::default() }));
             }
         }

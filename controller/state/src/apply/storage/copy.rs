@@ -49,12 +49,8 @@ pub(super) fn claim_in_any_project(
 ) -> Result<Option<DiskFile>, Rejection> {
     let label = cluster.volume_label(volume);
     claims::check(cluster.claim_on_volume(volume.uid()), Operation::Job)?;
-    if let Some(host) = cluster.stale_writer_of(volume, None) {
-        if let Some(cause) = cluster.describe_known_user(volume) {
-            return Err(refused(format!("volume {label} {cause}")));
-        }
-        let host = &host.meta.name;
-        return Err(refused(format!("a VM of an ended placement on host {host} may still write to volume {label}")));
+    if let Some(reason) = cluster.describe_stale_writer(volume) {
+        return Err(refused(reason));
     }
     if let Some(holder) = volume.holder {
         let vm = find_undeleted_vm(cluster, holder, Precondition::default())?;

@@ -2,8 +2,8 @@
 
 use berth_model::mobility::MigrationState;
 use berth_model::storage::{DiskFile, InTree};
-use berth_model::testing::{host_uid, name};
-use berth_model::{Name, VmUid, VolumeUid};
+use berth_model::testing::{host_uid, name, vm_spec};
+use berth_model::{Bytes, Name, VmUid, VolumeUid};
 
 use crate::storage::{SnapshotSource, StorageCommand};
 use crate::testing::World;
@@ -57,6 +57,19 @@ fn removal_waits_until_a_merge_has_succeeded() {
         world.apply_ok(finish_job(world.job("merge"), succeeds));
     }
     assert_eq!(world.cluster.running_jobs().count(), 0);
+}
+
+#[test]
+fn waiting_merge_names_another_guest_that_has_the_volume() {
+    let (mut world, vm) = World::with_vm_on_current_hosts();
+    take(&mut world, vm, "first", None);
+    world.apply_ok(delete_snapshot("first"));
+    let other = world.add_running_vm(2, vm_spec(1, Bytes::mib(64)), 1);
+    world.report_volumes(1, other, &[VolumeUid(vm.0)]);
+    let obstacle = world.cluster.merge_obstacle(vm.0).unwrap();
+    assert!(obstacle.contains("is still in use by VM vm-2,"), "{obstacle}");
+    world.report_volumes(1, other, &[]);
+    world.apply_ok(merge_layers(vm.0));
 }
 
 #[test]
