@@ -31,6 +31,14 @@ fn fail_a_scan(world: &mut World) {
     world.commit_report();
 }
 
+/// A step ends, and the next scan does not.
+fn outdate_scan(world: &mut World) {
+    world.change_desired_vm(vm(1), |desired| desired.power.reset_count += 1);
+    while let Some(work) = world.pending.iter().position(|work| !matches!(work, PendingWork::Scan(_))) {
+        world.finish_work(work, WorkResult::Success);
+    }
+}
+
 /// Steps and scans stay in progress.
 fn write_ledger_and_report(world: &mut World) {
     while let Some(write) = world.pending.iter().position(|work| matches!(work, PendingWork::Persist(..))) {
@@ -67,17 +75,15 @@ fn new_orphan_has_its_volume_without_libvirt() {
 #[test]
 fn former_orphan_has_its_volume_until_the_guest_releases_it() {
     let decisions: [fn(u8, u64) -> DesiredEntry; 3] = [always_entry, halted_entry, absent_entry];
+    let scans = [("current", World::run_until_idle as fn(&mut World)), ("failed", fail_a_scan), ("old", outdate_scan)];
     for decision in decisions {
-        for has_libvirt in [true, false] {
+        for (scan, prepare) in scans {
             let mut world = world_with_attached_volume();
+            prepare(&mut world);
             forget_vm(&mut world);
-            world.run_until_idle();
-            if !has_libvirt {
-                fail_a_scan(&mut world);
-            }
             world.update_entry(vm(1), |epoch, _| Some(decision(1, epoch)));
             write_ledger_and_report(&mut world);
-            assert!(leader_knows_of_volume(&world), "{:?}, with libvirt: {has_libvirt}", decision(1, 0));
+            assert!(leader_knows_of_volume(&world), "{:?}, and the scan is {scan}", decision(1, 0));
 
             world.run_until_idle();
             assert_eq!(world.orphans, []);
