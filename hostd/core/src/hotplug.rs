@@ -54,6 +54,11 @@ impl HotplugState {
         self.attaching.contains(&device) || self.applied_settings.contains_key(&device)
     }
 
+    /// The volumes for which [`Self::may_have`] holds.
+    pub(crate) fn possible_volumes(&self) -> impl Iterator<Item = VolumeUid> {
+        self.attaching.iter().chain(self.applied_settings.keys()).filter_map(DeviceKey::volume)
+    }
+
     /// Processes a scan: drops devices that are gone, and requests to detach devices that should stay after all.
     pub(crate) fn observe(&mut self, desired: &[Device], observed: &[ObservedDevice]) {
         let is_present = |key: &DeviceKey| observed.iter().any(|device| device.key() == *key);

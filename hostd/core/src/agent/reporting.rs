@@ -189,6 +189,9 @@ impl Agent {
             orphans.extend(
                 returning.filter(|desired_vm| !scan.domains.contains_key(&desired_vm.placed.vm)).map(build_orphan),
             );
+            for orphan in &mut orphans {
+                add_unscanned_volumes(orphan, &self.progress);
+            }
             orphans.extend(unreported);
             orphans.sort_by_key(|orphan| orphan.vm);
             // A scan that began before an entry was removed may not show its domain; a later one does.
@@ -215,8 +218,9 @@ impl Agent {
             // One whose removal was ordered and then forgotten by a restore is not among the orphaned entries.
             let last_seen = last_scan.iter().flat_map(|scan| scan.domains.values());
             let unremoved = last_seen.filter(|domain| !self.ledger.entries().contains_key(&domain.metadata.vm));
-            for orphan in orphaned.chain(unremoved.map(to_orphan)) {
+            for mut orphan in orphaned.chain(unremoved.map(to_orphan)) {
                 if let Err(at) = observed.binary_search_by_key(&orphan.vm, |known| known.vm) {
+                    add_unscanned_volumes(&mut orphan, &self.progress);
                     observed.insert(at, orphan);
                 }
             }
@@ -318,4 +322,14 @@ fn to_orphan(domain: &ObservedDomain) -> Orphan {
     let running = domain.state.is_active();
     let volumes = domain.devices.iter().filter(|_| running).filter_map(|device| device.key().volume()).collect();
     Orphan { vm: domain.metadata.vm, name, running, volumes, boot_file: domain.metadata.boot_file }
+}
+
+/// Adds the volumes that steps have given to the guest since the last scan.
+fn add_unscanned_volumes(orphan: &mut Orphan, progress: &BTreeMap<VmUid, VmProgress>) {
+    let Some(progress) = progress.get(&orphan.vm).filter(|_| orphan.running) else { return };
+    for volume in progress.hotplug.possible_volumes() {
+        if !orphan.volumes.contains(&volume) {
+            orphan.volumes.push(volume);
+        }
+    }
 }

@@ -14,12 +14,19 @@ fn volume() -> VolumeUid {
     volume_uid(7)
 }
 
-fn world_with_attached_volume() -> World {
+/// The host has received the order to attach it to a running VM.
+fn world_with_new_volume() -> World {
     let mut world = World::new();
     world.update_entry(vm(1), |epoch, _| Some(always_entry(1, epoch)));
+    world.run_until_idle();
     let (name, spec) = (name("data"), empty_volume_spec(Bytes::gib(1)));
     let disk = Disk { volume: volume(), name, bus: DiskBus::Virtio, read_only: false, spec, serial: None };
     world.change_desired_vm(vm(1), |desired| desired.placed.disks.push(disk));
+    world
+}
+
+fn world_with_attached_volume() -> World {
+    let mut world = world_with_new_volume();
     world.run_until_idle();
     world
 }
@@ -34,6 +41,10 @@ fn fail_a_scan(world: &mut World) {
 /// A step ends, and the next scan does not.
 fn outdate_scan(world: &mut World) {
     world.change_desired_vm(vm(1), |desired| desired.power.reset_count += 1);
+    finish_all_but_scans(world);
+}
+
+fn finish_all_but_scans(world: &mut World) {
     while let Some(work) = world.pending.iter().position(|work| !matches!(work, PendingWork::Scan(_))) {
         world.finish_work(work, WorkResult::Success);
     }
@@ -70,6 +81,20 @@ fn new_orphan_has_its_volume_without_libvirt() {
     world.change_desired_vm(vm(1), |desired| desired.placed.disks.clear());
     forget_vm(&mut world);
     assert!(leader_knows_of_volume(&world), "{:?}", world.orphans);
+}
+
+#[test]
+fn new_orphan_has_a_volume_that_no_scan_has_shown() {
+    for does_scan_fail in [false, true] {
+        let mut world = world_with_new_volume();
+        finish_all_but_scans(&mut world);
+        if does_scan_fail {
+            fail_a_scan(&mut world);
+        }
+        world.change_desired_vm(vm(1), |desired| desired.placed.disks.clear());
+        forget_vm(&mut world);
+        assert!(leader_knows_of_volume(&world), "{:?}, scan failed: {does_scan_fail}", world.orphans);
+    }
 }
 
 #[test]
