@@ -289,7 +289,9 @@ impl World {
         }
         // An unplaced VM may wait for the host of its volumes, which may be full or have another identity now.
         for vm in state.vms.values().filter(|vm| vm.assignment.is_none()) {
-            for disk in &vm.spec.disks {
+            // While disks are to be filled, each detach is refused, and would count as a change of the cluster.
+            let is_unfilled = state.running_jobs().any(|job| job.is_stream() && job.vm == Some(vm.uid()));
+            for disk in vm.spec.disks.iter().filter(|_| !is_unfilled) {
                 let target = Target { name: vm.meta.name.to_string(), ..Target::default() };
                 self.submit(Operation::DetachDisk(target, disk.name.to_string()));
             }
