@@ -48,6 +48,12 @@ impl World {
         }
     }
 
+    /// The manual asks for a new backup after a host has joined, which includes one that has replaced another.
+    fn discard_backups_without(&mut self, host: usize) {
+        let uid = self.hosts[host].uid;
+        self.backups.retain(|(_, backup)| backup.hosts.contains_key(&uid));
+    }
+
     pub(super) fn start_fault(&mut self, number: usize) {
         let fault = self.faults[number];
         let Some(active) = self.inject(fault) else { return };
@@ -297,7 +303,9 @@ impl World {
             ActiveFault::Clock(member, offset) => self.move_clock(member, -offset),
             ActiveFault::Host(host) => self.end_host_fault(kind, host, duration),
             // Without its data it joined as a new host, before the old one was registered: it remains the new host.
-            ActiveFault::Data(host, ..) if self.latest_state().hosts.contains_key(&self.hosts[host].uid) => {}
+            ActiveFault::Data(host, ..) if self.latest_state().hosts.contains_key(&self.hosts[host].uid) => {
+                self.discard_backups_without(host);
+            }
             ActiveFault::Data(host, uid, mut data) => {
                 self.kill_daemon(host);
                 if self.rng.chance(30) {
@@ -323,6 +331,9 @@ impl World {
                 }
                 (self.hosts[host].is_duplicate, self.hosts[duplicate].is_duplicate) =
                     (switched_off == host, switched_off == duplicate);
+                if switched_off == host {
+                    self.discard_backups_without(duplicate);
+                }
             }
         }
     }
