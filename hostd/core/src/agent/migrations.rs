@@ -199,6 +199,9 @@ impl Agent {
             MigrationEvent::Promised => progress.is_promised |= matches!(journal.stage, Stage::Sending | Stage::Sent),
             MigrationEvent::Continued { downtime } => progress.figures.downtime = Some(downtime),
             MigrationEvent::PromiseWanted { by } => {
+                if by == journal.peer.name {
+                    progress.promise_wanted_at = Some(now.boot);
+                }
                 if self.give_promise(migration, &by, now, outputs) {
                     self.unanswered_promises.push(migration);
                 } else {

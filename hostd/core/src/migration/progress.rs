@@ -35,6 +35,8 @@ pub(crate) struct MigrationProgress {
     pub(crate) is_sent: bool,
     /// Source: whether the target has given its promise.
     pub(crate) is_promised: bool,
+    /// Target: when the source last asked for the promise, and so had not continued the guest.
+    pub(crate) promise_wanted_at: Option<BootTime>,
     /// Target: whether a scan has shown the arriving domain.
     pub(crate) has_seen_domain: bool,
     /// Source: set when the transfer begins.

@@ -70,6 +70,7 @@ pub(super) fn decide_finishing(case: &Case<'_>) -> Decision {
         Sighting::Unknown => Decision::Wait(None),
         Sighting::Active(domain) if domain.is_held_by_migration => case.execute(MigrationAction::Discard),
         Sighting::Active(_) => Decision::Enter(Stage::Arrived),
+        Sighting::Inactive if state.is_none() && may_run_on_source(case) => Decision::Wait(None),
         Sighting::Inactive => {
             let detail = match state {
                 Some(ActionState::Failed { error, .. }) => error,
@@ -80,6 +81,12 @@ pub(super) fn decide_finishing(case: &Case<'_>) -> Decision {
             Decision::Enter(Stage::Lost { reason })
         }
     }
+}
+
+/// A host that has lost its record of the migration may have given its promise. The source then has the guest, and reports that.
+/// Otherwise it keeps asking, or is declared dead (invariant: One host per VM).
+fn may_run_on_source(case: &Case<'_>) -> bool {
+    case.progress.promise_wanted_at.is_none() && case.order().is_some_and(|order| !order.is_source_outdated)
 }
 
 pub(super) fn decide_refusing(case: &Case<'_>, reason: &str) -> Decision {

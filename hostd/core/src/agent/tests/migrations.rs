@@ -347,8 +347,9 @@ fn restarted_target_tells_arrived_from_lost() {
         pair.desired.placed.run = run;
         let mut pair = finishing(pair);
         pair.target.kill_and_restart_daemon(0);
-        pair.run_hosts(1000);
-        pair.run_hosts(1000);
+        pair.run_seconds(4);
+        pair.carry_promises();
+        pair.run_seconds(2);
         assert!(pair.state == MigrationState::Done && pair.reason().contains("has crashed"));
         assert_eq!((pair.guests()[0], pair.target.start_count), (None, starts), "{run:?}");
         assert_eq!(observed(&pair.target).last_end.unwrap().reason, StopReason::Crashed);

@@ -22,8 +22,58 @@ fn older_copy_of_the_ledger_denies_no_arrival() {
     pair.target.domains.clear();
     (pair.target.stored_records, pair.target.migration.last_arrival) = (older, Some(migration()));
     pair.target.reboot(0);
+    pair.run_seconds(4);
+    pair.carry_promises();
     pair.run_seconds(3);
     assert_eq!((pair.state, pair.guests()), (MigrationState::Done, [None, Some(Running)]));
+}
+
+/// The migration is switched, and the target has a ledger from before it. The source has not heard from the leader.
+fn switched_without_record(gives_promise: bool) -> Pair {
+    let older = Pair::new().target.stored_records;
+    let mut pair = Pair::new().sent();
+    if gives_promise {
+        assert!(ask_for_promise(&mut pair.target, "source"));
+        send_event(&mut pair.source, MigrationEvent::Promised);
+        pair.source.finish_all_work();
+    }
+    pair.target.stored_records = older;
+    pair.target.reboot(0);
+    pair.enter(MigrationState::Switched);
+    // The second daemon finds the stage that the first one has stored.
+    for _ in 0..2 {
+        pair.target.kill_and_restart_daemon(0);
+        pair.target.run_until_idle();
+        assert!(pair.target.migration.reports.is_empty(), "{:?}", pair.target.migration.reports);
+    }
+    pair
+}
+
+#[test]
+fn target_that_has_forgotten_its_promise_starts_no_second_guest() {
+    let mut pair = switched_without_record(true);
+    pair.run_seconds(4);
+    assert_eq!((pair.state, pair.guests()), (MigrationState::Aborted, [Some(Running), None]));
+    assert_eq!(pair.target.start_count, 0);
+}
+
+#[test]
+fn target_without_a_record_starts_the_vm_once_the_source_asks() {
+    let mut pair = switched_without_record(false);
+    assert!(!ask_for_promise(&mut pair.target, "stranger"));
+    pair.run_seconds(4);
+    assert_eq!(pair.state, MigrationState::Switched);
+    assert!(!ask_for_promise(&mut pair.target, "source"));
+    pair.run_seconds(4);
+    assert_eq!((pair.state, pair.guests()), (MigrationState::Done, [None, Some(Running)]));
+}
+
+#[test]
+fn target_without_a_record_does_not_wait_for_a_dead_source() {
+    let mut pair = switched_without_record(false);
+    pair.target.change_desired_vm(vm(1), |desired| desired.migration.as_mut().unwrap().is_source_outdated = true);
+    pair.target.run_until_idle();
+    assert!(matches!(pair.target.stored_stage(migration()), Some(Stage::Lost { .. })));
 }
 
 #[test]
