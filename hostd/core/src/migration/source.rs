@@ -170,7 +170,7 @@ pub(super) fn decide_sent(case: &Case<'_>) -> Decision {
         return Decision::Wait(None);
     }
     let peer = &case.journal.peer;
-    if case.progress.is_promised {
+    if case.progress.is_promised || has_stayed_before(case) {
         return stay(format!(
             "the controllers did not decide in time, or host {} gave up, so the guest has continued; try again",
             peer.name
@@ -185,6 +185,11 @@ pub(super) fn decide_sent(case: &Case<'_>) -> Decision {
         return Decision::Wait(Some(ask_at));
     }
     case.execute(MigrationAction::AskForPromise { peer: peer.clone() })
+}
+
+/// An older copy of the ledger lacks that. A request for the promise would tell the target that the guest has not continued.
+fn has_stayed_before(case: &Case<'_>) -> bool {
+    matches!(case.domain, Sighting::Active(domain) if domain.cancelled_migrations.contains(&case.journal.migration))
 }
 
 /// Whether the cluster has decided, other than by this migration's order, that the paused guest never continues here.

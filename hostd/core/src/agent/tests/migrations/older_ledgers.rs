@@ -58,6 +58,20 @@ fn target_that_has_forgotten_its_promise_starts_no_second_guest() {
 }
 
 #[test]
+fn guest_stays_although_both_hosts_have_forgotten_the_promise() {
+    let mut pair = switched_without_record(true);
+    pair.source.stored_records = Pair::new().source.stored_records;
+    pair.source.kill_and_restart_daemon(0);
+    (pair.source.migration.reports, pair.source.migration.wants_promise) = (Vec::new(), false);
+    for _ in 0..8 {
+        pair.run_seconds(1);
+        pair.carry_promises();
+    }
+    assert_eq!((pair.state, pair.guests()), (MigrationState::Aborted, [Some(Running), None]));
+    assert_eq!((pair.source.start_count, pair.target.start_count), (1, 0));
+}
+
+#[test]
 fn target_without_a_record_starts_the_vm_once_the_source_asks() {
     let mut pair = switched_without_record(false);
     assert!(!ask_for_promise(&mut pair.target, "stranger"));
