@@ -245,6 +245,19 @@ impl World {
         }
     }
 
+    /// A guest that has started on an outdated disk after a restore fills no other. Simulated hosts lack the markers of moved disks,
+    /// which keep most such guests from starting.
+    fn restart_guests_on_outdated_disks(&mut self, state: &Cluster) {
+        for stream in state.running_jobs().filter(|job| job.is_stream()) {
+            let Some(vm) = stream.vm.and_then(|vm| state.vms.get(&vm)) else { continue };
+            let boot_disk = state.boot_disk(vm);
+            let open = self.open_file_of(vm.uid(), boot_disk.uid());
+            if open.zip(state.volume_file(&boot_disk)).is_some_and(|(open, file)| open != file.id) {
+                self.submit(Operation::Restart(Target { name: vm.meta.name.to_string(), ..Target::default() }, true));
+            }
+        }
+    }
+
     /// A paused guest releases no disk. The operator learns that this matters from a waiting merge, or from the VM that has got
     /// the disk after a restore.
     fn resume_guests_that_hold_disks(&mut self, state: &Cluster) {
@@ -307,6 +320,9 @@ impl World {
         if self.now > faults_ended_at + OPERATOR_TIMEOUT {
             self.restart_guests_in_the_way(&state);
             self.resume_guests_that_hold_disks(&state);
+            if self.restored_at > 0 {
+                self.restart_guests_on_outdated_disks(&state);
+            }
         }
         if self.now > faults_ended_at + MOVE_TIMEOUT {
             self.give_up_waiting_moves(&state);

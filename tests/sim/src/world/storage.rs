@@ -127,6 +127,12 @@ impl World {
         attached.map(|disk| (disk.volume, disk.read_only)).chain(boot_disk).collect()
     }
 
+    /// The ID of the file that a guest on any host has open as this volume.
+    pub(super) fn open_file_of(&self, vm: VmUid, volume: VolumeUid) -> Option<Uid> {
+        let mut of_vm = self.storage.open_disks.iter().filter(|((_, user), _)| *user == vm);
+        of_vm.find_map(|(_, disks)| Some(disks.get(&volume)?.file.id))
+    }
+
     fn open_new_disks(&mut self, host: usize, vm: VmUid, locations: &DiskLocations) {
         for (volume, is_read_only) in self.disks_of(host, vm) {
             if self.storage.open_disks.get(&(host, vm)).is_some_and(|disks| disks.contains_key(&volume)) {
