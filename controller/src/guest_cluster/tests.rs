@@ -166,7 +166,8 @@ fn worker_gets_no_key_and_only_its_own_token() {
 fn only_slow_clusters_lose_probes_and_timeouts() {
     for is_slow in [false, true] {
         let all: String = files(&access(|cluster| cluster.spec.is_slow = is_slow), 0).into_values().collect();
-        for setting in ["IS_SLOW=true", "livenessProbe", "leader-elect", "40m", "tls-private-key-file"] {
+        // Without its quotes, the timeout may occur in a random key.
+        for setting in ["IS_SLOW=true", "livenessProbe", "leader-elect", r#""40m""#, "tls-private-key-file"] {
             assert_eq!(all.contains(setting), is_slow, "{setting}");
         }
     }
