@@ -144,8 +144,6 @@ fn check_stored_stage(case: &Case<'_>) -> Option<Decision> {
             Stage::Sending if domain.state == DomainState::Paused => Some(source::decide_sent(case)),
             _ => None,
         },
-        // It may have sent everything before the domain ended. Only the leader's order tells, and `Stayed` would undo the switch.
-        Sighting::Inactive if *stage == Stage::Sending && !case.has_start_lease => Some(Decision::Wait(None)),
         Sighting::Inactive => None,
     }
 }

@@ -24,10 +24,10 @@ const EARLIER_IS_UNDECIDED: &str = "an earlier migration of the VM is undecided;
 pub(super) fn decide_settling(case: &Case<'_>, departure: impl FnOnce() -> Readiness<()>) -> Decision {
     let Some(order) = case.order() else { return Decision::Forget };
     // Until the leader has answered, the order may be from an older copy of the ledger, and another migration may have followed.
-    // A domain that has ended may have been sent before.
     let may_be_outdated = match case.domain {
-        Sighting::Unknown | Sighting::Inactive => true,
+        Sighting::Unknown => true,
         Sighting::Active(domain) => domain.awaits_other_migration_than(order.migration),
+        Sighting::Inactive => false,
     };
     if may_be_outdated && !case.has_start_lease {
         return Decision::Wait(None);

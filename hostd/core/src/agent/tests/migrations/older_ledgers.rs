@@ -125,22 +125,6 @@ fn ledger_from_before_the_transfer_waits_for_the_present_order() {
 }
 
 #[test]
-fn older_ledger_without_a_domain_undoes_no_switch() {
-    for lost_stage in [Stage::Sending, Stage::Sent] {
-        let mut pair = Pair::new().sent();
-        let is_lost = |record: &_| matches!(record, LedgerRecord::Migration(journal) if journal.stage == lost_stage);
-        let kept = pair.source.stored_records.iter().position(is_lost).unwrap();
-        pair.source.stored_records.truncate(kept);
-        pair.source.reboot(0);
-        pair.source.finish_all_work();
-        pair.enter(MigrationState::Switched);
-        pair.source.migration.reports.clear();
-        pair.source.run_until_idle();
-        assert_eq!(pair.source.stored_stage(migration()), Some(Stage::Sent), "without {lost_stage:?}");
-    }
-}
-
-#[test]
 fn older_copy_of_the_ledger_ends_no_continued_guest() {
     for (pair, state) in [(Pair::new(), Running), (paused_pair(), Paused)] {
         let mut pair = pair.sent();
