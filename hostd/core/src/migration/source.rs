@@ -36,6 +36,9 @@ pub(super) fn decide_settling(case: &Case<'_>, departure: impl FnOnce() -> Readi
     if order.state == MigrationState::Switched || order.is_source_outdated {
         return Decision::Enter(Stage::Sent);
     }
+    if may_have_switched_unnoticed(case, order) {
+        return Decision::Wait(None);
+    }
     if order.state == MigrationState::Copying {
         return stay("the source has lost its record of the migration; try again".into());
     }
@@ -72,6 +75,12 @@ pub(super) fn decide_settling(case: &Case<'_>, departure: impl FnOnce() -> Readi
     }
 }
 
+/// A domain that has ended may have been sent before, and an older copy of the ledger does not show that. `Stayed` would then undo
+/// the switch. The lease proves that the order is the present one.
+fn may_have_switched_unnoticed(case: &Case<'_>, order: &MigrationOrder) -> bool {
+    matches!(case.domain, Sighting::Inactive) && order.state != MigrationState::Aborting && !case.has_start_lease
+}
+
 fn has_begun_to_send(case: &Case<'_>, domain: &ObservedDomain) -> bool {
     domain.departure.map_or(domain.is_held_by_migration, |migration| migration == case.journal.migration)
 }
@@ -84,6 +93,9 @@ pub(super) fn decide_sending(case: &Case<'_>) -> Decision {
         return Decision::Enter(Stage::Sent);
     }
     if progress.stage_since.is_none() {
+        if may_have_switched_unnoticed(case, order) {
+            return Decision::Wait(None);
+        }
         return stay("the host daemon of the source has restarted; try again".into());
     }
     if let Some(reason) = reason_to_stay(case, order) {

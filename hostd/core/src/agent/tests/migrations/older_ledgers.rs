@@ -125,6 +125,37 @@ fn ledger_from_before_the_transfer_waits_for_the_present_order() {
 }
 
 #[test]
+fn older_ledger_without_a_domain_undoes_no_switch() {
+    for lost_stage in [Stage::Sending, Stage::Sent] {
+        let mut pair = Pair::new().sent();
+        let is_lost = |record: &_| matches!(record, LedgerRecord::Migration(journal) if journal.stage == lost_stage);
+        let kept = pair.source.stored_records.iter().position(is_lost).unwrap();
+        pair.source.stored_records.truncate(kept);
+        pair.source.reboot(0);
+        pair.source.finish_all_work();
+        pair.enter(MigrationState::Switched);
+        pair.source.migration.reports.clear();
+        pair.source.run_until_idle();
+        assert_eq!(pair.source.stored_stage(migration()), Some(Stage::Sent), "without {lost_stage:?}");
+    }
+}
+
+/// A lost host gets no lease before its evicted VMs are gone.
+#[test]
+fn evicted_source_without_a_domain_needs_no_lease() {
+    let mut pair = Pair::new().copying();
+    pair.source.reboot(0);
+    pair.enter(MigrationState::Done);
+    for _ in 0..3 {
+        pair.source.finish_all_work();
+        pair.source.send_welcome();
+        pair.source.send_desired_set();
+        pair.source.commit_report();
+    }
+    assert_eq!(pair.source.reported_vms[&vm(1)], VmReport::Gone(stamp(SOURCE_EPOCH)));
+}
+
+#[test]
 fn older_copy_of_the_ledger_ends_no_continued_guest() {
     for (pair, state) in [(Pair::new(), Running), (paused_pair(), Paused)] {
         let mut pair = pair.sent();
