@@ -26,13 +26,13 @@ const FILES_PER_COMMAND: usize = 500;
 /// A larger directory contains mostly outdated versions and is not saved; the next checkout then builds its dependencies itself.
 const MAX_BYTES: u64 = 8 << 30;
 
-/// Saves the built third-party crates, unless the same ones were saved after a run with these turns. Some turns need crates that
-/// others do not build; since a checkout starts with the saved ones, they add up.
-pub(crate) fn keep(turns: &str) -> Result<()> {
+/// Saves the built third-party crates, unless the same ones were saved on this occasion before: after the build, or after a run
+/// with certain turns. Some turns need crates that others do not build; since a checkout starts with the saved ones, they add up.
+pub(crate) fn keep(occasion: &str) -> Result<()> {
     let part = Locked::open(PART)?;
     let (kept, noted) = (part.path.join("target"), part.path.join("key"));
-    // The file has the key, and then a line for each run that saved the crates.
-    let (key, line) = (key()?, format!("{turns}\n"));
+    // The file has the key, and then a line for each occasion.
+    let (key, line) = (key()?, format!("{occasion}\n"));
     let earlier = fs::read_to_string(&noted).ok().filter(|text| text.starts_with(&key));
     if earlier.as_ref().is_some_and(|text| text[key.len()..].contains(&line)) {
         return Ok(());

@@ -72,7 +72,7 @@ pub(crate) const RELEASES: [Release; 3] = [
     },
 ];
 
-/// The only release that each push builds.
+/// The only release that `./x test` builds.
 pub(crate) const NEWEST: &Release = &RELEASES[RELEASES.len() - 1];
 
 pub(crate) const PROGRAMS: [&str; 3] = ["berth", "berth-controller", "berth-hostd"];

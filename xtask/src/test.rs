@@ -29,9 +29,6 @@ use rotation::{Rotation, Turn};
 const NEED_ROOT: &str = "package(berth-integration) or binary_id(berth-hostd::storage) \
                          or package(/^berth-(libvirt|lab|hostnet|import|released)$/) and kind(test)";
 
-/// The tests that need the programs of the last release, as a filter of nextest.
-const NEED_LAST_RELEASE: &str = "(package(berth-integration) and test(/^upgrade::/))";
-
 /// The tests that need to open `/dev/kvm`, as a filter of nextest.
 const NEED_KVM: &str = "package(berth-hostsys) and test(/^kvm::tests::with_device::/)";
 
@@ -74,7 +71,7 @@ enum LastRelease {
 
 impl LastRelease {
     fn for_plan(plan: &Plan) -> Result<Self> {
-        if !plan.has("berth-integration") {
+        if !plan.needs_last_release() {
             return Ok(Self::NotNeeded);
         }
         Ok(if released::NEWEST.is_built(Parts::Programs)? { Self::Built } else { Self::Later })
@@ -125,6 +122,10 @@ impl Run {
         let needs_server = plan.needs_server();
         let files = (!args.unit && plan.has_root_tests()).then(|| thread::spawn(move || provide_files(needs_server)));
         let is_built = self.steps.run("build programs and tests", BUILD_REMEDY, || build_all(plan));
+        // A run that fails or is interrupted later would otherwise leave nothing for the next checkout.
+        if is_built {
+            keep_dependencies(args, "build");
+        }
         if !(is_built && self.run_unit_tests(plan)) {
             // An image that is half built would leave its mounts and processes behind.
             let _ = files.map(JoinHandle::join);
@@ -155,12 +156,8 @@ impl Run {
         if let Some(files) = files {
             self.run_root_tests(plan, files, release);
         }
-        let have_passed = background.finish(&mut self.steps, &mut self.reports);
-        if have_passed
-            && args.changed.is_none()
-            && let Err(error) = dependencies::keep(&plan.turn_names())
-        {
-            eprintln!("cannot save the built dependencies for the next checkout on this machine: {error:#}");
+        if background.finish(&mut self.steps, &mut self.reports) {
+            keep_dependencies(args, &plan.turn_names());
         }
         Ok(())
     }
@@ -214,12 +211,12 @@ impl Run {
 
         let mut filter = rotation::restrict(NEED_ROOT, &plan.turns);
         if release != LastRelease::Built || !self.provide_last_release(&mut variables) {
-            filter = format!("{filter} and not {NEED_LAST_RELEASE}");
+            filter = format!("{filter} and not ({})", Turn::Upgrade.filter());
         }
         let name = format!("tests that need root, with the turn of {}", plan.turn_names());
         self.run_tests(&name, plan, &filter, &variables);
         if release == LastRelease::Later && self.provide_last_release(&mut variables) {
-            self.run_tests("tests of upgrades", plan, NEED_LAST_RELEASE, &variables);
+            self.run_tests("tests of upgrades", plan, Turn::Upgrade.filter(), &variables);
         }
     }
 
@@ -292,6 +289,15 @@ fn build_all(plan: &Plan) -> Result<()> {
         checkout::run(checkout::cargo().arg("build").args(plan.selection()).arg("--all-targets"))?;
     }
     if plan.needs_programs() { build::programs() } else { Ok(()) }
+}
+
+/// A run for some changes builds only a part of them.
+fn keep_dependencies(args: &Args, occasion: &str) {
+    if args.changed.is_none()
+        && let Err(error) = dependencies::keep(occasion)
+    {
+        eprintln!("cannot save the built dependencies for the next checkout on this machine: {error:#}");
+    }
 }
 
 type Variables = Vec<(String, String)>;

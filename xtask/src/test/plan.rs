@@ -81,6 +81,10 @@ impl Plan {
         self.turns.contains(&Turn::Install) && self.has("berth-integration")
     }
 
+    pub(super) fn needs_last_release(&self) -> bool {
+        self.turns.contains(&Turn::Upgrade) && self.has("berth-integration")
+    }
+
     /// Arguments of cargo that select its packages.
     pub(super) fn selection(&self) -> Vec<String> {
         build::packages(self.packages.iter().map(String::as_str))
@@ -102,8 +106,14 @@ mod tests {
     #[test]
     fn changed_subject_gets_its_turn() {
         let plan = plan_for("raft/src/lib.rs");
-        assert_eq!(plan.turns, [Turn::Faults, Turn::Backend, Turn::Consensus]);
+        assert_eq!(plan.turns, [Turn::Faults, Turn::Backend, Turn::Consensus, Turn::Upgrade]);
         assert_eq!(plan.simulations, ["berth-raftsim"]);
+    }
+
+    #[test]
+    fn last_release_is_built_only_for_its_turn() {
+        assert!(!plan_for("controller/core/src/lib.rs").needs_last_release());
+        assert!(plan_for("lib/stored/src/lib.rs").needs_last_release());
     }
 
     #[test]

@@ -28,6 +28,8 @@ pub(crate) enum Turn {
     Consensus,
     /// The packages on the reference server
     Install,
+    /// An upgrade from the last release, which must be built first
+    Upgrade,
 }
 
 impl Turn {
@@ -50,6 +52,7 @@ impl Turn {
             Self::Backend => "package(/^berth-(libvirt|lab)$/) and kind(test)",
             Self::Consensus => "package(berth-raftsim)",
             Self::Install => "binary_id(berth-integration::install)",
+            Self::Upgrade => "package(berth-integration) and test(/^upgrade::/)",
         }
     }
 
@@ -71,6 +74,15 @@ impl Turn {
                 "packaging/",
                 "tests/integration/tests/install.rs",
                 "tests/integration/tests/server/",
+            ],
+            Self::Upgrade => &[
+                "controller/state/src/record",
+                "hostd/core/src/ledger",
+                "lib/stored/",
+                "proto/",
+                "raft/src/",
+                "tests/integration/tests/lab/upgrade",
+                "xtask/src/released",
             ],
         }
     }
@@ -154,7 +166,7 @@ mod tests {
     fn only_other_turns_are_left_out() {
         assert_eq!(restrict("a or b", Turn::value_variants()), "(a or b)");
         assert_eq!(
-            restrict("a", &[Turn::Faults, Turn::KillPoints, Turn::Backend, Turn::Install]),
+            restrict("a", &[Turn::Faults, Turn::KillPoints, Turn::Backend, Turn::Install, Turn::Upgrade]),
             "(a) and not (package(berth-raftsim))"
         );
     }

@@ -1,6 +1,6 @@
 //! Upgrades a running cluster from a release to the current programs, one process after the other.
 //!
-//! Each push does so from the last release, `./x soak release` from every one.
+//! The turn `upgrade` does so from the last release, `./x soak release` from every one.
 
 use std::process::Command;
 use std::sync::Arc;
