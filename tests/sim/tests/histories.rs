@@ -3,6 +3,8 @@
 //! `BERTH_HISTORIES_FROM` is the first seed of the new histories. `./x test` takes it from `tests/rotation.toml`.
 //! `./x soak sim` runs many thousands of new ones.
 
+use std::ops::Range;
+
 use berth_sim::scale::{self, Faults, ScaleArgs};
 use berth_sim::tally::EventGroup;
 use berth_sim::{InjectedBug, Scope, Variant, fleet};
@@ -102,21 +104,27 @@ fn assert_bug_found_from(first_seed: u64, bug: InjectedBug, invariants: &[&str])
     assert!(is_expected, "{bug:?} was found by another invariant: {failure}");
 }
 
+/// Checks that one of these histories fails as expected, and prints its seed. A search that takes long should begin there.
+fn assert_failure_found(scope: Scope, bug: InjectedBug, mut seeds: Range<u64>, is_expected: impl Fn(&str) -> bool) {
+    let variant = Variant { scope, injected_bug: Some(bug) };
+    let found =
+        seeds.find(|seed| fleet::run_history(*seed, variant, false).failure.is_some_and(|text| is_expected(&text)));
+    let seed = found.unwrap_or_else(|| panic!("{bug:?} was not found by the expected invariant"));
+    println!("{bug:?} was found with seed {seed}");
+}
+
 /// Checks that this invariant finds the bug in a history with jobs and policies. In some, another one may find it first.
 fn assert_bug_found_by(first_seed: u64, bug: InjectedBug, invariant: &str) {
-    let variant = Variant { scope: Scope::Everything, injected_bug: Some(bug) };
-    let mut failures =
-        (first_seed..first_seed + 200).filter_map(|seed| fleet::run_history(seed, variant, false).failure);
-    assert!(failures.any(|failure| failure.starts_with(invariant)), "{bug:?} was not found by {invariant:?}");
+    assert_failure_found(Scope::Everything, bug, first_seed..first_seed + 200, |failure| {
+        failure.starts_with(invariant)
+    });
 }
 
 /// Checks that a history of migrations finds the bug, because a guest runs twice or continues from an old copy.
 fn assert_second_guest_found(bug: InjectedBug) {
-    let variant = Variant { scope: Scope::Migrations, injected_bug: Some(bug) };
-    let mut failures = (1..500).filter_map(|seed| fleet::run_history(seed, variant, false).failure);
     let invariants = ["one host per VM", "a guest that has left never runs again"];
-    let is_found = failures.any(|failure| invariants.iter().any(|invariant| failure.starts_with(invariant)));
-    assert!(is_found, "{bug:?} was not found");
+    let is_expected = |failure: &str| invariants.iter().any(|invariant| failure.starts_with(invariant));
+    assert_failure_found(Scope::Migrations, bug, 1..500, is_expected);
 }
 
 #[test]
@@ -126,14 +134,13 @@ fn unchecked_capacity_is_found() {
 
 #[test]
 fn time_that_stays_ahead_is_found() {
-    let variant = Variant { scope: Scope::Vms, injected_bug: Some(InjectedBug::TimeNeverSetBack) };
-    let mut failures = (1..500).filter_map(|seed| fleet::run_history(seed, variant, false).failure);
-    assert!(failures.any(|failure| failure.contains("the time of the cluster stays at")));
+    let is_expected = |failure: &str| failure.contains("the time of the cluster stays at");
+    assert_failure_found(Scope::Vms, InjectedBug::TimeNeverSetBack, 15..500, is_expected);
 }
 
 #[test]
 fn deletion_by_a_wrong_clock_is_found() {
-    assert_bug_found(InjectedBug::WrongTimeBelieved, &["a wrong clock deletes nothing"]);
+    assert_bug_found_from(15, InjectedBug::WrongTimeBelieved, &["a wrong clock deletes nothing"]);
 }
 
 #[test]
@@ -179,7 +186,7 @@ fn stale_desired_set_is_found() {
 
 #[test]
 fn booking_dropped_by_smaller_host_is_found() {
-    assert_bug_found(InjectedBug::BookingDropped, &["bookings stay until the host reports the VM gone"]);
+    assert_bug_found_from(34, InjectedBug::BookingDropped, &["bookings stay until the host reports the VM gone"]);
 }
 
 #[test]
@@ -229,9 +236,7 @@ fn write_lost_by_a_migration_is_found() {
 
 /// Checks that this invariant finds the bug in a history of failover.
 fn assert_failover_bug_found(bug: InjectedBug, invariant: &str) {
-    let variant = Variant { scope: Scope::Failover, injected_bug: Some(bug) };
-    let mut failures = (1..=2000).filter_map(|seed| fleet::run_history(seed, variant, false).failure);
-    assert!(failures.any(|failure| failure.starts_with(invariant)), "{bug:?} was not found by {invariant:?}");
+    assert_failure_found(Scope::Failover, bug, 1..2001, |failure| failure.starts_with(invariant));
 }
 
 #[test]
@@ -278,17 +283,15 @@ fn fence_after_a_restore_is_found() {
 
 #[test]
 fn faults_of_operations_at_the_same_time_are_found() {
-    for (bug, invariant) in [
-        (InjectedBug::BackupKeepsGuestDown, "a guest that could run is down"),
-        (InjectedBug::BackupHoldsUpDrain, "a scheduled backup holds up no drain"),
-        (InjectedBug::DrainIgnoresJobs, "a drain leaves no job"),
-        (InjectedBug::RestartInPlace, "nothing runs on a drained host"),
-        (InjectedBug::TiedVmsStay, "a drain moves every VM that can leave"),
-        (InjectedBug::StoppedVmStays, "stopped VMs with shared disks leave"),
-        (InjectedBug::ConnectionsNotCopied, "an address leaves a working host with its connections"),
+    for (first_seed, bug, invariant) in [
+        (1, InjectedBug::BackupKeepsGuestDown, "a guest that could run is down"),
+        (18, InjectedBug::BackupHoldsUpDrain, "a scheduled backup holds up no drain"),
+        (169, InjectedBug::DrainIgnoresJobs, "a drain leaves no job"),
+        (21, InjectedBug::RestartInPlace, "nothing runs on a drained host"),
+        (31, InjectedBug::TiedVmsStay, "a drain moves every VM that can leave"),
+        (6, InjectedBug::StoppedVmStays, "stopped VMs with shared disks leave"),
+        (4, InjectedBug::ConnectionsNotCopied, "an address leaves a working host with its connections"),
     ] {
-        let variant = Variant { scope: Scope::Site, injected_bug: Some(bug) };
-        let mut failures = (1..500).filter_map(|seed| fleet::run_history(seed, variant, false).failure);
-        assert!(failures.any(|failure| failure.starts_with(invariant)), "{bug:?} was not found by {invariant:?}");
+        assert_failure_found(Scope::Site, bug, first_seed..first_seed + 500, |failure| failure.starts_with(invariant));
     }
 }
