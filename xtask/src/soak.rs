@@ -361,7 +361,7 @@ fn turn_phase(turn: Turn, seed: u64) -> Phase {
         }
         Turn::Backend => Phase::tests(&name, &["berth-lab", "berth-libvirt"], &filter),
         Turn::Faults => Phase::integration_tests(&name, &filter).with("BERTH_FAULTS_SEED", seed),
-        Turn::KillPoints | Turn::Install | Turn::Upgrade => Phase::integration_tests(&name, &filter),
+        Turn::KillPoints | Turn::Install | Turn::Upgrade | Turn::Recovery => Phase::integration_tests(&name, &filter),
     }
 }
 

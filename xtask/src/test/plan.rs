@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn changed_subject_gets_its_turn() {
         let plan = plan_for("raft/src/lib.rs");
-        assert_eq!(plan.turns, [Turn::Faults, Turn::Backend, Turn::Consensus, Turn::Upgrade]);
+        assert_eq!(plan.turns, [Turn::Faults, Turn::Backend, Turn::Consensus, Turn::Upgrade, Turn::Recovery]);
         assert_eq!(plan.simulations, ["berth-raftsim"]);
     }
 

@@ -30,6 +30,8 @@ pub(crate) enum Turn {
     Install,
     /// An upgrade from the last release, which must be built first
     Upgrade,
+    /// Labs that lose a controller, a host or a disk, or are restored
+    Recovery,
 }
 
 impl Turn {
@@ -53,6 +55,11 @@ impl Turn {
             Self::Consensus => "package(berth-raftsim)",
             Self::Install => "binary_id(berth-integration::install)",
             Self::Upgrade => "package(berth-integration) and test(/^upgrade::/)",
+            Self::Recovery => {
+                "package(berth-integration) and (test(/^(backup|disk|failures|members|moves|supervision)::/) \
+                 or test(/^(failover::outages|storage::(lost_disk|new_pool|recovery))::/) \
+                 or test(/::(watch_from_removed_revision|host_metrics_survive_hung_vm|slow_migration|confirmed_dead_host)_/))"
+            }
         }
     }
 
@@ -84,6 +91,7 @@ impl Turn {
                 "tests/integration/tests/lab/upgrade",
                 "xtask/src/released",
             ],
+            Self::Recovery => &["controller/", "hostd/", "raft/src/", "tests/integration/tests/lab/"],
         }
     }
 }
@@ -166,7 +174,10 @@ mod tests {
     fn only_other_turns_are_left_out() {
         assert_eq!(restrict("a or b", Turn::value_variants()), "(a or b)");
         assert_eq!(
-            restrict("a", &[Turn::Faults, Turn::KillPoints, Turn::Backend, Turn::Install, Turn::Upgrade]),
+            restrict(
+                "a",
+                &[Turn::Faults, Turn::KillPoints, Turn::Backend, Turn::Install, Turn::Upgrade, Turn::Recovery]
+            ),
             "(a) and not (package(berth-raftsim))"
         );
     }
