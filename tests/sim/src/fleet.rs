@@ -115,6 +115,7 @@ pub fn run_history(seed: u64, variant: Variant, is_verbose: bool) -> Outcome {
     })
 }
 
+#[expect(clippy::print_stderr, reason = "a long run names a failure at once")]
 pub fn run(args: RunArgs) -> Summary {
     let started = Instant::now();
     let max_failures = if args.variant.injected_bug.is_some() { 1 } else { MAX_FAILURES };
@@ -134,6 +135,9 @@ pub fn run(args: RunArgs) -> Summary {
                         *next - 1
                     };
                     let outcome = run_history(seed, args.variant, false);
+                    if outcome.failure.is_some() && args.variant.injected_bug.is_none() {
+                        eprintln!("a history has failed: {}", replay_command(seed, args.variant));
+                    }
                     work.lock().unwrap_or_else(PoisonError::into_inner).1.add(outcome);
                 }
             });

@@ -3,7 +3,7 @@
 
 use berth_host::agent::Agent;
 use berth_model::host::Liveness;
-use berth_model::mobility::{Drain, DrainState, MigrationState};
+use berth_model::mobility::{Drain, DrainState, MigrationCause, MigrationState};
 use berth_model::network::NetworkObject;
 use berth_model::storage::{Job, JobAction};
 use berth_model::vm::{RunStrategy, Vm};
@@ -177,10 +177,15 @@ impl World {
             .collect();
         let is_excused = |vm: &Vm| {
             let companion = Self::host_of_companion(state, vm).filter(|host| *host != drain.host);
+            let migration = state.active_migration(vm.uid());
             // The copy of a busy guest takes long.
-            let is_copied =
-                state.active_migration(vm.uid()).is_some_and(|migration| migration.state == MigrationState::Copying);
+            let is_copied = migration.is_some_and(|migration| migration.state == MigrationState::Copying);
+            // A request goes before a drain, and waits 5 minutes for the host that it names.
+            let request =
+                migration.filter(|one| one.state == MigrationState::Queued && one.cause == MigrationCause::Request);
+            let named_host = request.and_then(|request| request.requested_host);
             is_copied
+                || named_host.is_some_and(|host| !self.takes_vms(state, host))
                 || self.is_held_elsewhere(state, vm)
                 || companion.is_some_and(|host| !self.takes_vms(state, host))
                 || vm.observed.as_ref().is_some_and(|observed| observed.failures > 3)
@@ -193,7 +198,7 @@ impl World {
             waits.extend(entries.iter().map(|(entry, _)| Wait {
                 limit: DRAIN_ENDS,
                 object: entry.vm.0,
-                details: format!("{entry:?}"),
+                details: format!("{entry:?}, {:?}", state.active_migration(entry.vm).map(|one| &one.message)),
             }));
         }
         waits
