@@ -115,7 +115,6 @@ pub fn run_history(seed: u64, variant: Variant, is_verbose: bool) -> Outcome {
     })
 }
 
-#[expect(clippy::print_stderr, reason = "a long run names a failure at once")]
 pub fn run(args: RunArgs) -> Summary {
     let started = Instant::now();
     let max_failures = if args.variant.injected_bug.is_some() { 1 } else { MAX_FAILURES };
