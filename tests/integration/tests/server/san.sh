@@ -22,10 +22,17 @@ done
 berth image create idle --file idle.raw
 
 step 'hosts mount NFS'
+# The second host is still mounting the wrong export when the corrected pool needs the same mount point.
+nft 'table ip cut { chain input { type filter hook input priority 0; ip saddr 10.0.0.2 tcp dport 2049 drop; }; }'
 refused 'No such file' berth pool create nas --kind shared-directory --nfs 10.0.0.1:/typo --nfs-options vers=4.2
+wait_until on 2 'systemctl is-active mnt-berth-nas.mount | grep -x activating'
 berth pool delete nas
 berth pool create nas --kind shared-directory --nfs 10.0.0.1:/vms
+nft delete table ip cut
+wait_until is_ready nas
 berth pool create vault --kind backup-directory --nfs 10.0.0.1:/vault
+# Without such a hindrance, the command returns only when both hosts can use the pool.
+is_ready vault
 on 2 'findmnt /mnt/berth/nas | grep nosuid; umount --lazy /mnt/berth/nas'
 wait_until on 2 'findmnt /mnt/berth/nas'
 wait_until is_ready nas
